@@ -19,6 +19,10 @@ use crate::images::PullError;
 /// Error of starting a container.
 #[derive(Debug, Clone, Error)]
 pub enum StartError {
+    #[error(
+        "the node hasn't loaded the AppArmor profile `{name}`; load it with `apparmor_parser`, or remove the option"
+    )]
+    NoProfile { name: String },
     /// It wasn't pulled, or was collected meanwhile.
     #[error("`{image}` isn't on this node")]
     NoImage {
@@ -146,6 +150,7 @@ impl StartError {
             Self::Image(error) => error.is_permanent(),
             Self::NoImage { .. }
             | Self::NoSuchDevice { .. }
+            | Self::NoProfile { .. }
             | Self::NodePath { .. }
             | Self::Subpath { .. }
             | Self::FileImage { .. }

@@ -94,6 +94,8 @@ pub struct ResolvedLaunch {
     pub edits: Edits,
     /// The network namespace that a sidecar joins.
     pub network: Option<PathBuf>,
+    /// A loaded AppArmor profile.
+    pub apparmor: Option<String>,
 }
 
 /// A runtime spec, as JSON.
@@ -218,6 +220,9 @@ pub fn spec(
         linux["seccomp"] = seccomp::profile(&capabilities);
         linux["maskedPaths"] = json!(mounts::MASKED);
         linux["readonlyPaths"] = json!(mounts::READ_ONLY);
+    }
+    if let Some(profile) = &found.apparmor {
+        spec["process"]["apparmorProfile"] = json!(profile);
     }
     Ok(Spec(spec))
 }

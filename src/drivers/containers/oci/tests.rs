@@ -44,6 +44,7 @@ fn found() -> ResolvedLaunch {
         binds: vec![],
         edits: Default::default(),
         network: None,
+        apparmor: None,
     }
 }
 

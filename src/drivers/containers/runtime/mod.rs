@@ -37,6 +37,7 @@ use init_handoff::Memory;
 use resolv_conf::ResolvConfCopy;
 pub(super) use told::start_error;
 
+mod apparmor;
 mod binds;
 mod bundle;
 mod disk_use;

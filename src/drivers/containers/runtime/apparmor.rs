@@ -1,0 +1,100 @@
+//! Chooses a container's AppArmor profile, and loads the default one.
+//!
+//! # Why
+//! A program without a profile gets the one that the node has for its path, such as that of `/usr/bin/wg-quick`. Those profiles
+//! don't fit an image's files.
+
+use std::fs;
+use std::io::{self, Write as _};
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::sync::{Mutex, PoisonError};
+
+use mill_model::ContainerOptions;
+use tracing::warn;
+
+use crate::containers::StartError;
+use crate::files;
+
+const DEFAULT: &str = "mill-default";
+const UNCONFINED: &str = "unconfined";
+const PARSER: &str = "/sbin/apparmor_parser";
+
+/// Lists the loaded profiles as `NAME (MODE)`. It exists only if AppArmor is enabled.
+const LOADED: &str = "/sys/kernel/security/apparmor/profiles";
+
+/// True once this process has loaded the default profile. The kernel may have that of an earlier version.
+static IS_CURRENT: Mutex<bool> = Mutex::new(false);
+
+/// Returns a loaded profile. `None`: the container runs unconfined.
+pub(super) async fn profile_for(options: &ContainerOptions) -> Result<Option<String>, StartError> {
+    let name = wanted(options);
+    if name == UNCONFINED {
+        return Ok(None);
+    }
+    let Ok(loaded) = fs::read_to_string(LOADED) else { return Ok(None) };
+    let is_loaded = loaded.lines().any(|line| line.rsplit_once(" (").is_some_and(|(known, _)| known == name));
+
+    if name == DEFAULT {
+        if let Err(error) = files::off_thread(move || ensure_default(is_loaded)).await.flatten() {
+            warn!(%error, "failed to load the AppArmor profile, so the container runs without one; install the package apparmor");
+            return Ok(None);
+        }
+    } else if !is_loaded {
+        return Err(StartError::NoProfile { name: name.to_owned() });
+    }
+    Ok(Some(name.to_owned()))
+}
+
+/// The default profile would take away the access to the node that an admin has granted.
+fn wanted(options: &ContainerOptions) -> &str {
+    let has_kernel_files = options.mounts.iter().any(|mount| {
+        ["/proc", "/sys"]
+            .iter()
+            .any(|root| [&mount.source, &mount.path].iter().any(|path| Path::new(path).starts_with(root)))
+    });
+    let reaches_node = options.host_pid || has_kernel_files || options.adds_capability("SYS_ADMIN");
+    options.apparmor.as_deref().unwrap_or(if reaches_node { UNCONFINED } else { DEFAULT })
+}
+
+fn ensure_default(is_loaded: bool) -> io::Result<()> {
+    let mut is_current = IS_CURRENT.lock().unwrap_or_else(PoisonError::into_inner);
+    if is_loaded && *is_current {
+        return Ok(());
+    }
+
+    let mut parser = Command::new(PARSER)
+        .args(["--replace", "--skip-cache"])
+        .stdin(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()?;
+    let written =
+        parser.stdin.take().map(|mut input| input.write_all(include_bytes!("mill-default.apparmor")));
+    let output = parser.wait_with_output()?;
+    if !output.status.success() {
+        return Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned()));
+    }
+    written.transpose()?;
+    *is_current = true;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn granted_access_to_the_node_isnt_confined_unless_the_config_names_a_profile() {
+        let with = |capability: &str| ContainerOptions {
+            cap_add: vec![capability.to_owned()],
+            ..ContainerOptions::default()
+        };
+        assert_eq!(wanted(&with("NET_ADMIN")), DEFAULT);
+        assert_eq!(wanted(&with("SYS_ADMIN")), UNCONFINED);
+        assert_eq!(wanted(&ContainerOptions { host_pid: true, ..with("SYS_PTRACE") }), UNCONFINED);
+        assert_eq!(
+            wanted(&ContainerOptions { apparmor: Some("own".to_owned()), ..with("SYS_ADMIN") }),
+            "own"
+        );
+    }
+}
