@@ -11,7 +11,9 @@ use mill_api::deploys::MountGrant;
 use mill_api::{ApiError, Code};
 use mill_fsm::level::MOUNT_ACCESS;
 use mill_fsm::{Cluster, Node, Outcome, Project};
-use mill_model::spec::{MountAccess, NodeMount, PRIVATE_PATHS, Place, paths_overlap, pinned_node};
+use mill_model::spec::{
+    MountAccess, NodeMount, PRIVATE_PATHS, Place, Propagation, paths_overlap, pinned_node,
+};
 use mill_model::{NodeName, ProjectName, ProjectSpec, Role, WorkloadName};
 
 use super::privileges::may_run;
@@ -28,6 +30,19 @@ pub(super) struct MountPolicy<'a> {
 }
 
 impl MountPolicy<'_> {
+    /// Mounts that propagate into a read-only mount are writable. So only an admin can add that to a read-only grant.
+    pub(super) fn propagation(
+        &self,
+        mount: &NodeMount,
+        access: &MountAccess,
+        place: &[Place],
+    ) -> Propagation {
+        let is_held = held_mounts(&self.deployed, mount, place)
+            .any(|(_, old)| !old.read_only || old.propagation != Propagation::Private);
+        let needs_admin = matches!(access, MountAccess::Granted { .. }) && !is_held;
+        if needs_admin && *self.role != Role::Admin { Propagation::Private } else { mount.propagation }
+    }
+
     /// Returns the permission for a mount of a workload with this placement. `None` if there is none.
     pub(super) fn access(
         &self,

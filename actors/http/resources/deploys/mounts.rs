@@ -44,7 +44,10 @@ pub(super) fn resolve(
         let mut refused = vec![];
         for mount in &container.options.mounts {
             match policy.access(name, mount, &place) {
-                Some(access) => permitted.push(NodeMount { access, ..mount.clone() }),
+                Some(access) => {
+                    let propagation = policy.propagation(mount, &access, &place);
+                    permitted.push(NodeMount { access, propagation, ..mount.clone() });
+                }
                 None => refused.push(mount),
             }
         }

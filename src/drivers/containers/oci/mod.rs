@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use mill_init::format::PROGRAM_PATH;
 use mill_init::{ProcessSpec, START};
-use mill_model::spec::Ulimit;
+use mill_model::spec::{Propagation, Ulimit};
 use mill_model::{Bytes, ContainerOptions, Millicores, limits};
 use serde_json::{Value, json};
 use thiserror::Error;
@@ -223,6 +223,10 @@ pub fn spec(
     }
     if let Some(profile) = &found.apparmor {
         spec["process"]["apparmorProfile"] = json!(profile);
+    }
+    if options.mounts.iter().any(|mount| mounts::propagation(mount, options) == Propagation::Shared) {
+        // Otherwise runc makes all mounts slaves before it binds them.
+        spec["linux"]["rootfsPropagation"] = json!("shared");
     }
     Ok(Spec(spec))
 }

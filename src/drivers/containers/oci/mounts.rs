@@ -4,7 +4,7 @@ use std::path::Path;
 
 use mill_init::format::{FOLDER, PROGRAM_PATH};
 use mill_model::ContainerOptions;
-use mill_model::spec::defaults;
+use mill_model::spec::{NodeMount, Propagation, defaults};
 use serde_json::{Value, json};
 
 use super::{HostFacts, ResolvedLaunch};
@@ -39,7 +39,11 @@ pub(super) fn all(launch: &Launch, found: &ResolvedLaunch, host: &HostFacts) -> 
     let volumes: Vec<_> = whole.chain(&found.binds).collect();
     let is_overridden = volumes.iter().any(|mount| mount.path == RESOLV_CONF);
     mounts.extend(
-        found.resolv_conf.iter().filter(|_| !is_overridden).map(|node| bind(node, RESOLV_CONF, true, host)),
+        found
+            .resolv_conf
+            .iter()
+            .filter(|_| !is_overridden)
+            .map(|node| bind(node, RESOLV_CONF, true, Propagation::Private, host)),
     );
     let binds = volumes.into_iter().map(|it| (&it.path, data(it, launch, host)));
     let mut own: Vec<_> = binds
@@ -76,10 +80,20 @@ pub(in crate::containers) fn targets(launch: &Launch) -> Vec<String> {
         .collect()
 }
 
+/// A container that can't mount has no use for `rshared`, by which its other mounts could cover the node's files.
+pub(super) fn propagation(mount: &NodeMount, options: &ContainerOptions) -> Propagation {
+    match mount.propagation {
+        Propagation::Shared if !options.adds_capability("SYS_ADMIN") => Propagation::Slave,
+        wanted => wanted,
+    }
+}
+
 /// Builds the mount of a volume, or of a node's path. Only the latter may have devices, unless the container is privileged, as one
 /// with a nested Docker Engine is.
 fn data(mount: &Mount, launch: &Launch, host: &HostFacts) -> Value {
-    let mut built = bind(&mount.source, &mount.path, mount.read_only, host);
+    let of_node = launch.options.mounts.iter().find(|named| named.path == mount.path);
+    let propagation = of_node.map_or(Propagation::Private, |named| propagation(named, &launch.options));
+    let mut built = bind(&mount.source, &mount.path, mount.read_only, propagation, host);
     let is_volume = launch.mounts.iter().any(|volume| volume.path == mount.path);
     if is_volume
         && !launch.options.privileged
@@ -131,10 +145,9 @@ fn system(options: &ContainerOptions) -> Vec<Value> {
     ]
 }
 
-fn bind(source: &Path, path: &str, read_only: bool, host: &HostFacts) -> Value {
+fn bind(source: &Path, path: &str, read_only: bool, propagation: Propagation, host: &HostFacts) -> Value {
     let mode = if read_only { "ro" } else { "rw" };
-    // Private: what is mounted later on either side isn't seen on the other.
-    let mut options = vec!["rbind", "rprivate", mode];
+    let mut options = vec!["rbind", propagation.word(), mode];
     // `ro` leaves submounts writable. runc knows `rro` since 1.1, and fails on it if the kernel lacks the system call.
     if read_only && host.has_mount_setattr {
         options.push("rro");
