@@ -21,6 +21,7 @@ mod account;
 mod freezer;
 mod hierarchies;
 mod oom_score;
+mod protection;
 mod running;
 
 pub use account::Account;

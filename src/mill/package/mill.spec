@@ -59,6 +59,7 @@ fi
 %config(noreplace) /etc/needrestart/restart.d/mill-plane.service
 /usr/bin/mill
 /usr/lib/systemd/system/mill*.service
+/usr/lib/systemd/system/system.slice.d/10-mill.conf
 /usr/share/bash-completion/completions/mill
 /usr/share/fish/vendor_completions.d/mill.fish
 /usr/share/zsh/site-functions/_mill

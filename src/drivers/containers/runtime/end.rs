@@ -71,6 +71,7 @@ impl RuntimeState {
         self.containerd.remove_snapshot(&id).await?;
         self.containerd.release(&format!("{LEASE_PREFIX}{id}"), false).await?;
         self.remove_cgroup(name).await?;
+        self.protect_reservations();
         self.unmap(name).await?;
         self.memory.remove(name).map_err(self.in_state())?;
         self.remove_runc_state(name)?;

@@ -129,9 +129,16 @@ impl RuntimeState {
         self.connect(launch, mapping.as_ref(), running.pid).await?;
         may.await.map_err(StartError::CalledOff)?;
         self.lower_preview_priority(launch);
+        self.protect_reservations();
         let start = api::StartRequest { container_id: launch.name.to_string(), exec_id: String::new() };
         self.containerd.call("start a task", self.containerd.tasks().start(start)).await?;
         self.becomes(launch, laid, &command).await.map(|()| running)
+    }
+
+    pub(super) fn protect_reservations(&self) {
+        if let Err(error) = self.cgroups.protect_reservations() {
+            tracing::warn!(%error, "failed to protect the reserved memory from reclaim");
+        }
     }
 
     fn lower_preview_priority(&self, launch: &Launch) {
