@@ -21,6 +21,7 @@ use super::check::Checker;
 use super::launch::{LaunchInputs, covered, launch};
 use super::mounts::{check_data, mounts, prepare_directories, until_confirmed, until_ready};
 use super::network::{ContainerNetwork, until_known, until_owner_runs};
+use super::slow_start::overdue;
 use super::streams::{OutputEvent, OutputPipes};
 use super::{Alloc, Msg, layer};
 use crate::kit::{ActorContext, Address, Crash, Reply};
@@ -199,8 +200,12 @@ impl<D: Drivers> Alloc<D> {
             };
             // Its time begins with its turn.
             let turn = home.starts.take().await;
-            let failure = match tokio::time::timeout(deadline, make).await {
-                Ok(Ok(running)) => {
+            let started = tokio::select! {
+                started = make => started,
+                failure = overdue(deadline, &turn, home.drivers.containers(), &stopping, &timings) => Err(failure),
+            };
+            let failure = match started {
+                Ok(running) => {
                     debug!(container = %name, pid = running.pid, "container runs");
                     turn.was_in_time();
                     drop(turn);
@@ -209,12 +214,7 @@ impl<D: Drivers> Alloc<D> {
                         _ => return Input::Started { incarnation },
                     }
                 }
-                Ok(Err(failure)) => failure,
-                Err(_) => {
-                    turn.was_too_long();
-                    let seconds = deadline.as_secs();
-                    Failure::Runtime { detail: format!("it wasn't started within {seconds} s") }
-                }
+                Err(failure) => failure,
             };
             Input::StartFailed { incarnation, failure }
         };
@@ -481,7 +481,7 @@ async fn open(
     loop {
         let (reply, answer) = Reply::channel();
         if streams.tell(OutputEvent::Open { name: name.clone(), workload: workload.clone(), reply }).is_ok() {
-            match tokio::time::timeout(timings.ask_deadline, answer).await {
+            match tokio::time::timeout(timings.runtime_deadline, answer).await {
                 Ok(Ok(opened)) => return opened.map_err(failure),
                 Ok(Err(_)) => {}
                 Err(_) => return Err(failure("no answer".to_owned())),

@@ -14,6 +14,7 @@ mod layer;
 mod mounts;
 mod network;
 mod sidecar;
+mod slow_start;
 mod start_limiter;
 mod streams;
 

@@ -18,6 +18,8 @@ pub struct Timings {
     /// Time limit for the runtime to create, start, signal or remove a container. After it the attempt counts as
     /// failed. Under load containerd was seen to take seconds.
     pub runtime_deadline: Duration,
+    /// Time limit for a start during which the runtime keeps answering. A throttled server takes minutes for many containers.
+    pub slow_start_deadline: Duration,
     /// Time limit without a received byte for one attempt to pull an image.
     pub pull_stalled_after: Duration,
     /// Time limit for finding out that a registry that was expected to speak no TLS does. It is on this machine or near.

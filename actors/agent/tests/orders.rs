@@ -162,3 +162,12 @@ async fn a_machine_that_is_too_slow_for_many_starts_them_a_few_at_a_time() {
     }
     until("all run", async || world.running().len() == STARTS_PER_CORE).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn start_that_takes_minutes_is_no_failure() {
+    let world = TestAgent::new().await;
+    world.fakes.containers.make_starts_work(100);
+    world.run(without_ports(plain())).await;
+    let status = world.reach(Phase::Healthy).await;
+    assert_eq!((status.incarnation, status.failures), (Incarnation(1), 0));
+}

@@ -21,6 +21,7 @@ impl Default for Timings {
             healthy_after: secs(1),
             first_checks_every: ms(250),
             runtime_deadline: secs(30),
+            slow_start_deadline: secs(600),
             pull_stalled_after: secs(30),
             tls_probe_deadline: secs(2),
             pull_backoff: [secs(1), secs(5), secs(30)],

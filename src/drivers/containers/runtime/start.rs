@@ -76,7 +76,7 @@ impl RuntimeState {
 
         let name = launch.name.to_string();
         let lease_id = format!("{LEASE_PREFIX}{name}");
-        let mut expires = self.containerd.timings().runtime_deadline * 2;
+        let mut expires = self.containerd.timings().slow_start_deadline;
         if !launch.seeds.is_empty() {
             expires += rootfs::SEED_DEADLINE;
         }
@@ -131,7 +131,8 @@ impl RuntimeState {
         self.lower_preview_priority(launch);
         self.protect_reservations();
         let start = api::StartRequest { container_id: launch.name.to_string(), exec_id: String::new() };
-        self.containerd.call("start a task", self.containerd.tasks().start(start)).await?;
+        let deadline = self.containerd.timings().slow_start_deadline;
+        self.containerd.call_within(deadline, "start a task", self.containerd.tasks().start(start)).await?;
         self.becomes(launch, laid, &command).await.map(|()| running)
     }
 
@@ -230,7 +231,7 @@ impl RuntimeState {
 
     /// Waits until the container's first process has become its program.
     async fn becomes(&self, launch: &Launch, mut laid: InitHandoff, command: &str) -> Result<(), StartError> {
-        let after = self.containerd.timings().runtime_deadline;
+        let after = self.containerd.timings().slow_start_deadline;
         let became = tokio::select! {
             became = laid.became() => became.map_err(self.in_memory())?,
             // It may have been killed before it could say anything. How it ended is told to who asks for it.
@@ -278,8 +279,8 @@ impl RuntimeState {
             ..Default::default()
         };
         let mut tasks = self.containerd.tasks();
-        let created = self.containerd.call("create a task", tasks.create(create)).await;
-        let created = created?;
+        let deadline = self.containerd.timings().slow_start_deadline;
+        let created = self.containerd.call_within(deadline, "create a task", tasks.create(create)).await?;
         Ok(Running { pid: created.pid })
     }
 }
