@@ -8,7 +8,8 @@ use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 
-use memchr::{memchr, memrchr};
+use anstream::adapter::strip_bytes;
+use memchr::{memchr, memchr2, memrchr};
 use regex::bytes::{Regex, RegexBuilder};
 use tokio_util::sync::CancellationToken;
 
@@ -21,6 +22,11 @@ const BLOCK_BYTES: usize = 256 << 10;
 
 /// Matches that are closer than this are read together. Finding a place in the index costs as much as reading these bytes.
 const NEAR_BYTES: usize = 2 << 10;
+
+/// Bytes that are checked for escape sequences at a time. Those with none are searched as a whole, which is much faster.
+const WINDOW_BYTES: usize = 8 << 10;
+
+const ESCAPE: u8 = 0x1b;
 
 /// Memory for a compiled pattern. Each `\w` takes 50 KB with the letters of Unicode.
 const AUTOMATON_BYTES_MAX: usize = 1 << 20;
@@ -64,6 +70,38 @@ impl Pattern {
 
     /// Finds the first matching line, with its line feed. `from` is the start of a line.
     fn next_line(&self, lines: &[u8], mut from: usize) -> Option<Range<usize>> {
+        while from < lines.len() {
+            let least = lines.len().min(from + WINDOW_BYTES);
+            let end = memchr(b'\n', &lines[least..]).map_or(lines.len(), |length| least + length + 1);
+            let found = if memchr2(ESCAPE, b'\r', &lines[from..end]).is_some() {
+                self.next_styled_line(&lines[..end], from)
+            } else {
+                self.next_plain_line(&lines[..end], from)
+            };
+            if found.is_some() {
+                return found;
+            }
+            from = end;
+        }
+        None
+    }
+
+    /// Matches each line as a terminal shows it: without escape sequences, and without the carriage return at its end.
+    fn next_styled_line(&self, lines: &[u8], mut from: usize) -> Option<Range<usize>> {
+        let mut visible = vec![];
+        for line in lines[from..].split_inclusive(|byte| *byte == b'\n') {
+            visible.clear();
+            strip_bytes(line).for_each(|part| visible.extend_from_slice(part));
+            let text = visible.strip_suffix(b"\n").unwrap_or(&visible);
+            if self.0.is_match(text.strip_suffix(b"\r").unwrap_or(text)) {
+                return Some(from..from + line.len());
+            }
+            from += line.len();
+        }
+        None
+    }
+
+    fn next_plain_line(&self, lines: &[u8], mut from: usize) -> Option<Range<usize>> {
         while from < lines.len() {
             let found = self.0.find_at(lines, from)?;
             from += memrchr(b'\n', &lines[from..found.start()]).map_or(0, |before| before + 1);

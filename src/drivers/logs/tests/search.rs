@@ -105,3 +105,14 @@ fn pattern_is_refused_if_it_is_too_large_even_in_ascii() {
     Pattern::new(r"\w{200}").unwrap();
     assert!(matches!(Pattern::new(r"\pL{100}"), Err(regex::Error::CompiledTooBig(_))));
 }
+
+#[tokio::test]
+async fn search_matches_the_visible_text_and_returns_the_line_unchanged() {
+    let rig = Rig::new();
+    let coloured = "\x1b[31mERROR\x1b[0m: payment für\r";
+    Running::begin(&rig, 1, Stream::Stdout).await.print(&format!("order 31\n{coloured}\n")).await;
+    for (pattern, line) in [("^ERROR: payment für$", coloured), ("31", "order 31")] {
+        let found: Vec<_> = timed(&rig, grep(pattern)).await.into_iter().map(|(_, text)| text).collect();
+        assert_eq!(found, [line]);
+    }
+}
