@@ -22,7 +22,8 @@ use super::launch::{LaunchInputs, covered, launch};
 use super::mounts::{check_data, mounts, prepare_directories, until_confirmed, until_ready};
 use super::network::{ContainerNetwork, until_known, until_owner_runs};
 use super::slow_start::overdue;
-use super::streams::{OutputEvent, OutputPipes};
+
+use super::streams::{OutputEvent, open};
 use super::{Alloc, Msg, layer};
 use crate::kit::{ActorContext, Address, Crash, Reply};
 use crate::metrics::ContainerOomKills;
@@ -183,7 +184,7 @@ impl<D: Drivers> Alloc<D> {
                 let (mounts, _kept_mounted) = mounts(&home.drivers, &assignment, &timings).await?;
                 let _writer_starts = prepare_directories(&home, &assignment).await?;
                 let layer = layer::make(&home.drivers, &assignment).await?;
-                let pipes = open(&home.streams, &name, &assignment.workload, &timings).await?;
+                let pipes = open(&home.streams, &name, &assignment, &timings).await?;
                 let outside = LaunchInputs {
                     pipes,
                     mounts,
@@ -467,31 +468,4 @@ async fn replaced<D: Drivers>(
     let ports = agent.ask(timings.ask_deadline, |reply| agent::Msg::ReplacePorts { alloc, reply }).await;
     // Without others it starts all the same. How that ends tells who holds them.
     ports.ok().flatten().filter(|ports| *ports != checker.ports)
-}
-
-/// Has a container's pipes made and read.
-async fn open(
-    streams: &crate::recipient::Recipient<OutputEvent>,
-    name: &ContainerName,
-    workload: &mill_model::Workload,
-    timings: &Timings,
-) -> Result<OutputPipes, Failure> {
-    let failure = |why: String| Failure::Runtime { detail: format!("its output can't be captured: {why}") };
-    let mut attempts: u32 = 0;
-    loop {
-        let (reply, answer) = Reply::channel();
-        if streams.tell(OutputEvent::Open { name: name.clone(), workload: workload.clone(), reply }).is_ok() {
-            match tokio::time::timeout(timings.runtime_deadline, answer).await {
-                Ok(Ok(opened)) => return opened.map_err(failure),
-                Ok(Err(_)) => {}
-                Err(_) => return Err(failure("no answer".to_owned())),
-            }
-        }
-        // That room is between two lives; it takes a moment, and nothing is wrong with the container.
-        attempts = attempts.saturating_add(1);
-        if attempts > mill_model::limits::ACTOR_CRASHES_MAX {
-            return Err(failure("no actor is there to do it".to_owned()));
-        }
-        tokio::time::sleep(timings.actor_delay(attempts)).await;
-    }
 }

@@ -2,10 +2,12 @@
 
 use std::path::PathBuf;
 
+use mill_alloc::Assignment;
 use mill_control::node::Outputs;
-use mill_model::{AllocId, ContainerName, Workload};
+use mill_model::{AllocId, Bytes, ContainerName, Failure, Timings, Workload};
 
 use crate::kit::Reply;
+use crate::recipient::Recipient;
 
 /// News of output streams. Each may come twice, or be lost.
 #[derive(Debug)]
@@ -14,6 +16,8 @@ pub enum OutputEvent {
     Open {
         name: ContainerName,
         workload: Workload,
+        /// The container's own limit for each stream.
+        log_size: Option<Bytes>,
         /// Told where they are, or why there are none, in a sentence.
         reply: Reply<Result<OutputPipes, String>>,
     },
@@ -32,4 +36,42 @@ pub struct OutputPipes {
     /// A FIFO with a reader.
     pub stdout: PathBuf,
     pub stderr: PathBuf,
+}
+
+/// Has a container's pipes made and read.
+pub(super) async fn open(
+    streams: &Recipient<OutputEvent>,
+    name: &ContainerName,
+    assignment: &Assignment,
+    timings: &Timings,
+) -> Result<OutputPipes, Failure> {
+    let failure = |why: String| Failure::Runtime { detail: format!("its output can't be captured: {why}") };
+    // A task's output reaches its client through the log.
+    let least = Bytes(assignment.is_task().into());
+    let log_size = assignment.container.options.log_size.map(|size| size.max(least));
+    let mut attempts: u32 = 0;
+    loop {
+        let (reply, answer) = Reply::channel();
+        if streams
+            .tell(OutputEvent::Open {
+                name: name.clone(),
+                workload: assignment.workload.clone(),
+                log_size,
+                reply,
+            })
+            .is_ok()
+        {
+            match tokio::time::timeout(timings.runtime_deadline, answer).await {
+                Ok(Ok(opened)) => return opened.map_err(failure),
+                Ok(Err(_)) => {}
+                Err(_) => return Err(failure("no answer".to_owned())),
+            }
+        }
+        // That room is between two lives; it takes a moment, and nothing is wrong with the container.
+        attempts = attempts.saturating_add(1);
+        if attempts > mill_model::limits::ACTOR_CRASHES_MAX {
+            return Err(failure("no actor is there to do it".to_owned()));
+        }
+        tokio::time::sleep(timings.actor_delay(attempts)).await;
+    }
 }

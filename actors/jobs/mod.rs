@@ -5,6 +5,7 @@ mod image_copies;
 mod key_rotation;
 mod level;
 mod log_retention;
+mod log_space;
 mod registration;
 mod removal_check;
 mod revocation;
@@ -29,6 +30,7 @@ pub(crate) fn start<O: NodeDrivers>(
     context.spawn(ctx, "key-rotation", key_rotation::KeyRotation)?;
     context.spawn(ctx, "level", level::LevelUpgrade)?;
     context.spawn(ctx, "log-retention", log_retention::LogRetention::new)?;
+    context.spawn(ctx, "log-space", log_space::LogSpace)?;
     context.spawn(ctx, "registration", registration::Registration)?;
     context.spawn(ctx, "removal-check", removal_check::RemovalCheck::new)?;
     context.spawn(ctx, "revocation", revocation::Revocation)?;

@@ -275,10 +275,13 @@ impl<L: Logs, O: Launcher> PlaneLink<L, O> {
 
     async fn news(&mut self, ctx: &Hand<L, O>, news: alloc::OutputEvent) {
         match news {
-            alloc::OutputEvent::Open { name, workload, reply } => {
+            alloc::OutputEvent::Open { name, workload, log_size, reply } => {
                 // The container starts without waiting for a plane: its pipes are held here.
                 reply.send(
-                    self.streams.open(&name, &workload).await.map_err(|error| Crash::from(error).to_string()),
+                    self.streams
+                        .open(&name, &workload, log_size)
+                        .await
+                        .map_err(|error| Crash::from(error).to_string()),
                 );
             }
             alloc::OutputEvent::Ended { name } => self.streams.ended(&name),

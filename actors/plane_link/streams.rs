@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use mill_control::node::Outputs;
 use mill_drivers::error_chain;
 use mill_drivers::logs::{LogError, Logs, Stream, StreamName};
-use mill_model::{AllocId, ContainerName, Workload};
+use mill_model::{AllocId, Bytes, ContainerName, Workload};
 use mill_rpc::v1;
 use tracing::warn;
 
@@ -50,8 +50,12 @@ impl<L: Logs> Streams<L> {
         &mut self,
         container: &ContainerName,
         workload: &Workload,
+        log_size: Option<Bytes>,
     ) -> Result<OutputPipes, LogError> {
         self.forgotten.remove(&container.alloc);
+        if let Some(size) = log_size {
+            self.logs.set_size(&container.alloc, size.0).await?;
+        }
         for name in both(container) {
             let _held = self.logs.hold(&name).await?;
             self.open.insert(name, Open { _held, found: false, ended: false, ended_in: None });

@@ -119,7 +119,13 @@ fn alloc_id() -> AllocId {
 async fn open(link: &Address<Msg>, incarnation: u32) -> OutputPipes {
     let (reply, pipes) = Reply::channel();
     let workload = mill_model::Workload { project: "shop".parse().unwrap(), name: "web".parse().unwrap() };
-    link.tell(Msg::Streams(alloc::OutputEvent::Open { name: name(incarnation), workload, reply })).unwrap();
+    link.tell(Msg::Streams(alloc::OutputEvent::Open {
+        name: name(incarnation),
+        workload,
+        log_size: None,
+        reply,
+    }))
+    .unwrap();
     pipes.await.unwrap().unwrap()
 }
 

@@ -10,14 +10,14 @@ use std::time::Duration;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::task::JoinHandle;
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
-use super::archive::Archive;
-use super::index;
+use super::archive::{self, Archive};
 use super::layout::{self, Bounds, SegmentId};
 use super::pipe::{self, Step};
 use super::segment::Segment;
 use super::{Capture, CopyReport, LogError, Now, StreamName};
+use super::{index, space};
 use crate::files;
 
 /// Most bytes that one go moves: a container that never pauses mustn't keep its reader from hearing orders.
@@ -146,6 +146,9 @@ struct Writer {
     directory: PathBuf,
     name: StreamName,
     bounds: Bounds,
+    /// The alloc's own limit. With 0, its output is discarded.
+    size_limit: u64,
+    segment_bytes: u64,
     /// Has the size limit of the cluster's settings.
     archive: Archive,
     now: Now,
@@ -181,7 +184,11 @@ impl Writer {
             }
         });
         let (bounds, archive) = limits;
+        let size_limit = archive::size_limit(&directory).unwrap_or(u64::MAX);
+        let segment_bytes = bounds.narrowed(size_limit, space::segment_bytes_max(&directory)).segment;
         Ok(Self {
+            size_limit,
+            segment_bytes,
             pipe: Arc::new(pipe),
             directory,
             name,
@@ -198,6 +205,10 @@ impl Writer {
 
     /// Moves bytes until the pipe is empty, or enough for one go.
     fn go(&mut self) -> CopyResult {
+        if self.size_limit == 0 {
+            return self.discard();
+        }
+
         let mut moved = CopyReport::default();
         while moved.kept + moved.dropped < GO_BYTES_MAX {
             if !matches!(rustix::io::ioctl_fionread(&*self.pipe), Ok(1..)) {
@@ -220,7 +231,7 @@ impl Writer {
     /// Moves some bytes, into the log if that can be.
     fn step(&mut self) -> CopyReport {
         let Some(segment) = &mut self.segment else { return CopyReport::default() };
-        let room = usize::try_from(self.bounds.segment.saturating_sub(segment.size())).unwrap_or(usize::MAX);
+        let room = usize::try_from(self.segment_bytes.saturating_sub(segment.size())).unwrap_or(usize::MAX);
         let step = match self.splices {
             true => pipe::splice_into(&self.pipe, &segment.log, segment.length, room),
             false => Step::NoSplice,
@@ -247,11 +258,13 @@ impl Writer {
     /// Sees to it that there is a segment with room. Returns false if a lossless reader has to move on before.
     fn make_segment(&mut self) -> io::Result<bool> {
         // A record may come with the bytes, and a gap's before it.
-        let full = |segment: &Segment| segment.size() + 2 * index::RECORD >= self.bounds.segment;
+        let full = |segment: &Segment| segment.size() + 2 * index::RECORD >= self.segment_bytes;
         if self.segment.as_ref().is_some_and(|segment| !full(segment)) {
             return Ok(true);
         }
-        let bounds = self.bounds.widened(self.archive.size_limit().unwrap_or_default());
+        self.free_space();
+        let bounds = self.bounds.widened(archive::size_limit(&self.archive.0).unwrap_or_default());
+        let bounds = bounds.narrowed(self.size_limit, self.segment_bytes);
         if !layout::make_room(&self.directory, self.name.stream, bounds)? {
             return Ok(false);
         }
@@ -265,6 +278,19 @@ impl Writer {
         }
         self.segment = Some(made);
         Ok(true)
+    }
+
+    fn free_space(&self) {
+        let Some(root) = layout::root_of(&self.directory) else { return };
+        if let Err(error) = space::free(root, self.segment_bytes, root, &self.archive) {
+            debug!(%error, "failed to remove old logs");
+        }
+    }
+
+    fn discard(&self) -> CopyResult {
+        let taken = pipe::take(&self.pipe, &mut vec![0; BUFFER_BYTES]).unwrap_or_default();
+        let end = if taken == 0 { CopyEnd::Empty } else { CopyEnd::Enough };
+        CopyResult { moved: CopyReport::default(), end }
     }
 
     /// Copies by read and write where splice isn't available.

@@ -328,6 +328,14 @@ impl Logs for FakeLogs {
         Ok(())
     }
 
+    async fn set_size(&self, alloc: &AllocId, _: u64) -> Result<(), LogError> {
+        self.answer(Path::new("/fake").join(alloc.as_str())).await
+    }
+
+    async fn free_space(&self) -> Result<(), LogError> {
+        Ok(())
+    }
+
     async fn retire(&self, alloc: &AllocId) -> Result<(), LogError> {
         self.answer(Path::new("/fake").join(alloc.as_str())).await?;
         self.change(|inner| {

@@ -18,7 +18,7 @@ use super::cursor::RECORD_DELAY;
 use super::layout::{self, Bounds};
 use super::merge::{Batch, Merge};
 use super::pipe::{self, HeldPipe};
-use super::{Chunk, LogError, Logs, Now, Output, Query, Retention, Stream, StreamName, prune};
+use super::{Chunk, LogError, Logs, Now, Output, Query, Retention, Stream, StreamName, prune, space};
 use crate::files::unless_gone;
 use crate::systemd::FdStore;
 
@@ -157,11 +157,31 @@ impl Logs for FileLogs {
         .await
     }
 
-    async fn retire(&self, alloc: &AllocId) -> Result<(), LogError> {
-        let (path, archive, alloc) =
-            (layout::directory(&self.root, alloc), self.archive.clone(), alloc.clone());
+    async fn set_size(&self, alloc: &AllocId, bytes: u64) -> Result<(), LogError> {
+        let path = layout::directory(&self.root, alloc);
         blocking(move || {
-            let taken = archive.take(&path, &alloc);
+            archive::set_size_limit(&path, bytes).map_err(|source| LogError::Make { path, source })
+        })
+        .await
+    }
+
+    async fn free_space(&self) -> Result<(), LogError> {
+        let Self { root, archive, .. } = self.clone();
+        blocking(move || {
+            [&root, &archive.0].into_iter().try_for_each(|place| {
+                space::free(place, 0, &root, &archive)
+                    .map_err(|source| LogError::Remove { path: place.clone(), source })
+            })
+        })
+        .await
+    }
+
+    async fn retire(&self, alloc: &AllocId) -> Result<(), LogError> {
+        let Self { root, archive, .. } = self.clone();
+        let path = layout::directory(&root, alloc);
+        let alloc = alloc.clone();
+        blocking(move || {
+            let taken = archive.take(&root, &alloc);
             // If a prune has just removed the service's directory, the next attempt works. After other errors, such as a
             // full disk, the logs must not pile up.
             if !taken.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {

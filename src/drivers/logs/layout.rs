@@ -9,6 +9,9 @@ use mill_model::{AllocId, Incarnation, Timestamp, limits};
 
 use super::{Stream, StreamName, claim, index};
 
+/// Smaller segments would rotate several times for one full pipe.
+const SEGMENT_BYTES_MIN: u64 = 64 << 10;
+
 /// Limits for the output that is kept of a stream.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Bounds {
@@ -31,6 +34,13 @@ impl Default for Bounds {
 }
 
 impl Bounds {
+    /// Returns the bounds for at most `bytes`, in segments of at most `segment_max`.
+    pub(super) fn narrowed(self, bytes: u64, segment_max: u64) -> Self {
+        let bytes = bytes.min(self.segment * self.segments);
+        let segment = self.segment.min(segment_max.min(bytes / limits::LOG_SEGMENTS).max(SEGMENT_BYTES_MIN));
+        Self { segment, segments: self.segments.min(limits::LOG_SEGMENTS), ..self }.widened(bytes)
+    }
+
     /// Returns the bounds with which a stream may keep `bytes`, if that is more.
     pub(super) fn widened(self, bytes: u64) -> Self {
         let more = (bytes / self.segment).saturating_sub(self.segments);
@@ -57,6 +67,11 @@ impl SegmentId {
 /// Returns the directory of an alloc's logs.
 pub(super) fn directory(root: &Path, alloc: &AllocId) -> PathBuf {
     root.join(alloc.as_str()).join("logs")
+}
+
+/// Returns the directory of all allocs, from that of one alloc's logs.
+pub(super) fn root_of(directory: &Path) -> Option<&Path> {
+    directory.ancestors().nth(2)
 }
 
 pub(super) fn fifo(root: &Path, name: &StreamName) -> PathBuf {

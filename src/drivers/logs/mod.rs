@@ -31,7 +31,8 @@
 //! work while it is down and while files are removed during reading.
 //!
 //! The directory of a forgotten alloc moves to `<data>/logs` (`archive.rs`). The daemon holds each service's logs in both
-//! places to the size and the age of the settings (`prune.rs`).
+//! places to the size and the age of the settings (`prune.rs`). An alloc may have a smaller limit of its own, in its
+//! `size-limit`. A disk that runs short overrides all of these (`space.rs`).
 //!
 //! A *lossless* reader makes the program wait rather than lose output. It holds a shared lock on the segment that it
 //! reads, and before there is one on `stdout.reader`. The capture removes no locked segment and none after it; it
@@ -50,6 +51,7 @@ mod pipe;
 mod prune;
 mod search;
 mod segment;
+mod space;
 #[cfg(test)]
 mod tests;
 
@@ -329,6 +331,9 @@ pub trait Logs: Clone + Send + Sync + 'static {
         workload: &Workload,
     ) -> impl Future<Output = Result<(), LogError>> + Send;
 
+    /// Limits each stream of an alloc, before it is captured. With 0, its output is discarded.
+    fn set_size(&self, alloc: &AllocId, bytes: u64) -> impl Future<Output = Result<(), LogError>> + Send;
+
     /// Retains the log of a forgotten alloc, or removes it if it has no owner. Nothing happens if there is none.
     fn retire(&self, alloc: &AllocId) -> impl Future<Output = Result<(), LogError>> + Send;
 
@@ -344,6 +349,9 @@ pub trait Logs: Clone + Send + Sync + 'static {
         log: &RetainedLog,
         query: Query,
     ) -> impl Future<Output = Result<Output, LogError>> + Send;
+
+    /// Removes the oldest output if its disk is short of space.
+    fn free_space(&self) -> impl Future<Output = Result<(), LogError>> + Send;
 
     /// Removes the output that isn't to be kept, and lets running containers use the size limit.
     fn prune(&self, retention: Retention) -> impl Future<Output = Result<(), LogError>> + Send;

@@ -26,11 +26,11 @@ pub struct Retention {
 }
 
 /// A segment on the disk.
-struct SegmentFile {
+pub(super) struct SegmentFile {
     directory: PathBuf,
     stream: Stream,
     id: SegmentId,
-    bytes: u64,
+    pub(super) bytes: u64,
     ended: Timestamp,
     /// True if it is among the latest output of a listed alloc.
     is_protected: bool,
@@ -49,23 +49,25 @@ pub(super) fn prune(root: &Path, archive: &Archive, bounds: Bounds, retention: &
             archive.remove(&log)?;
             continue;
         }
-        let files = segment_files(&archive.directory(&log), 0)?;
+        let files = segment_files(&archive.directory(&log), None)?;
         services.entry(log.workload).or_default().extend(files);
     }
     for (alloc, workload) in &retention.allocs {
-        let files = segment_files(&layout::directory(root, alloc), bounds.segment * bounds.segments)?;
+        let files = segment_files(&layout::directory(root, alloc), Some(bounds.segment * bounds.segments))?;
         services.entry(workload.clone()).or_default().extend(files);
     }
-    services.into_values().try_for_each(|files| remove_oldest(files, retention))?;
+    services
+        .into_values()
+        .try_for_each(|files| remove_oldest(files, retention.bytes, Some(retention.since)))?;
     // These need space, so they come after the removals. Allocs that an earlier version started have no owner yet.
     for (alloc, workload) in &retention.allocs {
         archive::set_owner(&layout::directory(root, alloc), workload)?;
     }
-    archive.set_size_limit(retention.bytes)
+    archive::set_size_limit(&archive.0, retention.bytes)
 }
 
-/// Lists the segments of an alloc. The last `protected_bytes` of each stream are protected.
-fn segment_files(directory: &Path, protected_bytes: u64) -> io::Result<Vec<SegmentFile>> {
+/// Lists the segments of an alloc. With `protected_bytes`, that much of each stream is protected, and at least its last segment.
+pub(super) fn segment_files(directory: &Path, protected_bytes: Option<u64>) -> io::Result<Vec<SegmentFile>> {
     let mut files = vec![];
     for stream in Stream::ALL {
         let mut newer = 0;
@@ -74,7 +76,7 @@ fn segment_files(directory: &Path, protected_bytes: u64) -> io::Result<Vec<Segme
             let Some(ended) = layout::ended(directory, stream, id) else { continue };
             let bytes = layout::size(directory, stream, id);
             // Half of it counts, since a full segment exceeds its size by a record.
-            let is_protected = newer + bytes / 2 < protected_bytes;
+            let is_protected = protected_bytes.is_some_and(|most| newer == 0 || newer + bytes / 2 < most);
             newer += bytes;
             files.push(SegmentFile {
                 directory: directory.to_owned(),
@@ -89,12 +91,17 @@ fn segment_files(directory: &Path, protected_bytes: u64) -> io::Result<Vec<Segme
     Ok(files)
 }
 
-fn remove_oldest(mut files: Vec<SegmentFile>, retention: &Retention) -> io::Result<()> {
+/// Removes segments until at most `kept_bytes` are left, and none from before `since`.
+pub(super) fn remove_oldest(
+    mut files: Vec<SegmentFile>,
+    kept_bytes: u64,
+    since: Option<Timestamp>,
+) -> io::Result<()> {
     files.sort_by_key(|file| (file.ended, file.id));
     let mut bytes: u64 = files.iter().map(|file| file.bytes).sum();
     let mut claimed = BTreeSet::new();
     for file in files.iter().filter(|file| !file.is_protected) {
-        if bytes <= retention.bytes && file.ended >= retention.since {
+        if bytes <= kept_bytes && Some(file.ended) >= since {
             break;
         }
         let SegmentFile { directory, stream, id, .. } = file;

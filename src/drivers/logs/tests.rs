@@ -6,6 +6,7 @@ mod lossless;
 mod reading;
 mod retention;
 mod search;
+mod space;
 
 use std::collections::VecDeque;
 use std::io::Write as _;
