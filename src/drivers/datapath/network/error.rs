@@ -22,7 +22,7 @@ pub enum NetworkError {
     #[error("private mode needs `nft`; install the package nftables on the node")]
     NoNftables,
     #[error("`{program}` has failed: {output}")]
-    Program { program: &'static str, output: String },
+    Program { program: &'static str, code: Option<i32>, output: String },
 }
 
 pub(super) fn refused<E: Into<io::Error>>(action: &'static str) -> impl FnOnce(E) -> NetworkError {

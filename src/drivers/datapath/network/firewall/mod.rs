@@ -5,6 +5,7 @@
 //!   So these get rules too.
 //! - **A reload may remove any of them,** so they are checked after each change of the ruleset. No isolation between containers depends on them.
 
+mod firewalld;
 mod forwarding;
 mod guard;
 mod iptables;
@@ -18,13 +19,12 @@ use std::process::{Command, Stdio};
 use mill_model::Ipv4Net;
 use tracing::info;
 
+use self::firewalld::Firewalld;
 pub use self::guard::TableGuard;
 use super::VETH_PREFIX;
 use super::error::{NetworkError, at};
 use crate::files;
 
-/// The directory exists while firewalld runs.
-const FIREWALLD: &str = "/run/firewalld";
 const SCRIPT: &str = "firewall.nft";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,6 +42,7 @@ pub(in crate::datapath) struct Firewall {
     /// The copy of the table from which the plane restores it.
     script: PathBuf,
     applied: Option<AppliedRules>,
+    firewalld: Firewalld,
 }
 
 #[derive(Debug)]
@@ -55,7 +56,12 @@ struct AppliedRules {
 impl Firewall {
     /// `state` is a directory of this Mill's own that doesn't survive a reboot.
     pub(in crate::datapath) fn new(state: &Path) -> Self {
-        Self { record: state.join("forwarding"), script: state.join(SCRIPT), applied: None }
+        Self {
+            record: state.join("forwarding"),
+            script: state.join(SCRIPT),
+            applied: None,
+            firewalld: Firewalld::default(),
+        }
     }
 
     /// Applies the rules. Unless `must_check` is set, it runs no program if this process has applied the same rules before.
@@ -77,7 +83,7 @@ impl Firewall {
                     info!("wrote the nftables rules of the container network");
                 }
                 let rules = iptables::ensure(spec)?;
-                trust_in_firewalld(&rules)?;
+                self.firewalld.trust(rules)?;
                 AppliedRules { spec: spec.clone(), script, listing: nftables::list() }
             }
         };
@@ -98,32 +104,9 @@ impl Firewall {
         files::unless_gone(std::fs::remove_file(&self.script)).map_err(at(&self.script))?;
         nftables::remove()?;
         iptables::remove()?;
-        if Path::new(FIREWALLD).exists() {
-            // It fails if firewalld has forgotten the interfaces, or has stopped.
-            let _ = change_trusted_zone("--remove-interface");
-        }
+        self.firewalld.distrust();
         std::fs::remove_file(&self.record).map_err(at(&self.record))
     }
-}
-
-/// Puts the containers' interfaces into firewalld's trusted zone. `firewall-cmd` takes 300 ms, so its rules are looked at first.
-fn trust_in_firewalld(iptables_rules: &str) -> Result<(), NetworkError> {
-    if !Path::new(FIREWALLD).exists() {
-        return Ok(());
-    }
-    let table = run("nft", &["list", "table", "inet", "firewalld"], "").ok().flatten();
-    // Its iptables backend has chains such as `INPUT_ZONES`. Without any it has stopped.
-    let zones = table.as_deref().unwrap_or(iptables_rules);
-    let is_trusted = zones.lines().any(|rule| rule.contains(VETH_PREFIX) && rule.contains("trusted"));
-    if zones.contains("_ZONES") && !is_trusted {
-        change_trusted_zone("--change-interface")?;
-        info!("added the containers' interfaces to firewalld's trusted zone");
-    }
-    Ok(())
-}
-
-fn change_trusted_zone(option: &str) -> Result<(), NetworkError> {
-    run("firewall-cmd", &["--zone=trusted", &format!("{option}={VETH_PREFIX}+")], "").map(drop)
 }
 
 /// Runs a program to its success, and returns its output. `None`: it isn't installed.
@@ -149,5 +132,9 @@ fn run(program: &'static str, arguments: &[&str], input: &str) -> Result<Option<
     if output.status.success() {
         return Ok(Some(String::from_utf8_lossy(&output.stdout).into_owned()));
     }
-    Err(NetworkError::Program { program, output: String::from_utf8_lossy(&output.stderr).trim().to_owned() })
+    Err(NetworkError::Program {
+        program,
+        code: output.status.code(),
+        output: String::from_utf8_lossy(&output.stderr).trim().to_owned(),
+    })
 }
