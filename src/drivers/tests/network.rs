@@ -127,6 +127,8 @@ fn containers_get_out_and_the_node_routes_nothing_else() {
                 .await;
         let mut neighbour = machine.neighbour();
         neighbour.told("bind site tcp 0.0.0.0:80");
+        // Tailscale marks the packets that it forwards.
+        run("iptables -I FORWARD -j MARK --set-xmark 0x40000/0xff0000");
         let (site, metadata) = (format!("{NEIGHBOUR}:80"), format!("{}:80", METADATA[0]));
         assert_eq!(web.told(&format!("connect c tcp {site}")), site);
         neighbour.told("accept site client");

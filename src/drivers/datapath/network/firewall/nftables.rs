@@ -25,7 +25,7 @@ pub(super) fn script(spec: &FirewallSpec, plan: &ForwardingPlan) -> String {
         r#"{REMOVE}table ip mill {{
     chain forward {{
         type filter hook forward priority filter - 10; policy accept;
-        oifname "{VETH_PREFIX}*" ct state established,related meta mark set {REPLY_MARK:#x} accept
+        oifname "{VETH_PREFIX}*" ct state established,related accept
         # Packets to other nodes come here only to be fragmented, and their replies pass no hook.
         iifname "{VETH_PREFIX}*" oifname "mill*" accept
         # These would leave without masquerading, or with a port that their receiver doesn't know.
@@ -37,6 +37,11 @@ pub(super) fn script(spec: &FirewallSpec, plan: &ForwardingPlan) -> String {
         # With br_netfilter, frames that a bridge switches pass this hook too.
         meta iifkind "bridge" meta oifkind "bridge" accept
         {guard}
+    }}
+    # This comes last, because other tables set and read marks too.
+    chain replies {{
+        type filter hook postrouting priority 1000; policy accept;
+        oifname "{VETH_PREFIX}*" ct state established,related meta mark set {REPLY_MARK:#x}
     }}
     chain postrouting {{
         type nat hook postrouting priority 100; policy accept;
