@@ -19,6 +19,9 @@ char LICENSE[] SEC("license") = "Dual MIT/GPL";
 
 #define VXLAN_ID 1
 
+/* The largest packets of containers, as in mesh.rs and network/mod.rs. */
+enum { MESH_MTU = 1420, VXLAN_MTU = 1400 };
+
 enum { MAY_LEAVE_CLUSTER = 1, MAY_ASK_METADATA = 2 };
 
 /* By the addresses of this node's containers. */
@@ -146,6 +149,9 @@ INLINE int answer_for_service(struct __sk_buff *skb, const struct packet *p, __u
 INLINE int send_to_other_node(struct __sk_buff *skb, const struct network *net, const struct packet *p)
 {
 	struct bpf_fib_lookup route = { .family = AF_INET, .tot_len = segment_size(skb, p), .ifindex = skb->ifindex };
+	/* The kernel reassembles a datagram before it routes it, so it must get all fragments or none. */
+	if (p->ip.fragment & htons(MORE_FRAGMENTS | FRAGMENT_OFFSET))
+		route.tot_len = net->mesh_mask ? MESH_MTU : VXLAN_MTU;
 	route.source[0] = p->ip.source;
 	route.destination[0] = p->ip.destination;
 	/* On a narrow path, the kernel fragments the packet or tells its sender. */

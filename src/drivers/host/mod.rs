@@ -9,7 +9,10 @@ pub use mill_local::host::{Disk, disk, forbid_core_dumps, has_address, is_root};
 use mill_model::{Bytes, Millicores, Resources};
 use thiserror::Error;
 
+pub use self::uplink::Uplink;
+
 pub mod resolvers;
+mod uplink;
 
 /// Memory that containers don't get: for Mill itself, containerd, its shims and the system.
 const MEMORY_KEPT: u64 = 256 << 20;

@@ -21,6 +21,7 @@ const MAY_ASK_METADATA: u32 = 2;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Attachment {
     pub address: Ipv4Addr,
+    pub(super) mtu: Option<u32>,
     is_internal: bool,
     has_metadata: bool,
     /// The kernel parameters of `eth0`, which doesn't exist yet when runc sets the others.
@@ -43,7 +44,13 @@ impl Attachment {
     pub fn new(address: Ipv4Addr, options: &ContainerOptions) -> Self {
         let mut sysctls = options.sysctls.clone();
         sysctls.retain(|name, _| Self::is_own_sysctl(name));
-        Self { address, is_internal: options.network.is_internal(), has_metadata: options.metadata, sysctls }
+        Self {
+            address,
+            mtu: options.network.mtu,
+            is_internal: options.network.is_internal(),
+            has_metadata: options.metadata,
+            sysctls,
+        }
     }
 
     /// Returns true if a kernel parameter belongs to the container's interface.

@@ -34,6 +34,7 @@ pub use self::paths::{PathReport, PathTargets};
 use self::programs::{Hook, Programs};
 use super::pins::Pins;
 use super::{DatapathError, netns};
+use crate::host::Uplink;
 use crate::netlink::link::{self, Link};
 use crate::{dns, sockets};
 
@@ -43,6 +44,7 @@ const VXLAN: &str = "millvx0";
 
 /// With VXLAN's 50 bytes, such a packet fits into the 1,450 of the narrowest common cloud networks.
 const VXLAN_MTU: u16 = 1400;
+const VXLAN_BYTES: u32 = 50;
 
 /// This node's part of the container network.
 #[derive(Debug)]
@@ -139,7 +141,7 @@ impl NodeNetwork {
         let table = table.ok_or(NetworkError::NoSubnet { address })?;
         let own_gateway = gateway(table.subnet);
         let with_prefix = Ipv4Net::new_assert(address, table.range.prefix_len());
-        let mtu = if matches!(table.overlay, Overlay::Mesh(_)) { mesh::MTU } else { VXLAN_MTU };
+        let mtu = container_mtu(&table.overlay, attachment.mtu);
 
         let namespace = namespace_of(pid)?;
         let index = links::add_veth(address, mtu, &namespace).map_err(refused("create a veth pair"))?;
@@ -254,6 +256,18 @@ impl NodeNetwork {
         }
         Ok(())
     }
+}
+
+/// A network that sends no ICMP errors would lose larger packets than the node's own.
+fn container_mtu(overlay: &Overlay, limit: Option<u32>) -> u16 {
+    let (full, overhead) = match overlay {
+        // The mesh measures its paths.
+        Overlay::Mesh(_) => (mesh::MTU, 0),
+        Overlay::Vxlan(_) => (VXLAN_MTU, VXLAN_BYTES),
+    };
+    let uplinks =
+        [Uplink::v4(), Uplink::v6()].into_iter().flatten().map(|uplink| uplink.mtu.saturating_sub(overhead));
+    uplinks.chain(limit).filter_map(|mtu| u16::try_from(mtu).ok()).fold(full, u16::min)
 }
 
 fn namespace_of(pid: u32) -> Result<File, NetworkError> {

@@ -25,6 +25,8 @@ pub(super) fn script(spec: &FirewallSpec, plan: &ForwardingPlan) -> String {
         r#"{REMOVE}table ip mill {{
     chain forward {{
         type filter hook forward priority filter - 10; policy accept;
+        # A route may be narrower than the container's interface, as that of a VPN is.
+        iifname "{VETH_PREFIX}*" tcp flags syn tcp option maxseg size set rt mtu
         oifname "{VETH_PREFIX}*" ct state established,related accept
         # Packets to other nodes come here only to be fragmented, and their replies pass no hook.
         iifname "{VETH_PREFIX}*" oifname "mill*" accept
