@@ -260,7 +260,7 @@ fn wanted<M>(args: &Args<M>, timings: &Timings) -> Result<MeshSpec, Crash> {
     let others = known.into_iter().filter(|peer| peer.node != identity.node);
     let peers: BTreeMap<MeshPublicKey, Peer> = others.map(peer).collect();
     let own_v6 = InterfaceAddress { address: v6(identity.node.0), prefix: PREFIX_V6 };
-    // With the prefix of the whole range, this address routes the node's own packets to the containers of other nodes.
+    // This is the source address of the node's own packets to the containers of other nodes.
     let own_gateway = subnet_of(identity.node).zip(cluster.settings.container_network);
     let own_gateway = own_gateway.map(|(subnet, range)| InterfaceAddress {
         address: gateway(subnet).into(),

@@ -14,7 +14,7 @@ use mill_model::container_network::{NetworkTable, Overlay};
 use mill_model::isolation::Callers;
 use mill_model::route::{NodePort, PublishedPort};
 use mill_model::spec::{DEFAULT_NETWORK, NetworkMembership, NetworkMode};
-use mill_model::{ContainerSpec, NodeId, ProjectName, Workload};
+use mill_model::{ContainerSpec, Ipv4Net, NodeId, ProjectName, Workload};
 
 /// A network that containers are members of.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -46,10 +46,16 @@ pub fn table(cluster: &Cluster, here: NodeId, name_server_port: Option<u16>) -> 
         range: cluster.settings.container_network?,
         subnet: cluster.nodes.get(&here)?.subnet?,
         overlay: cluster.networks.mesh.map_or_else(vxlan, Overlay::Mesh),
+        claimed: claimed(cluster),
         name_service: cluster.networks.name_server(),
         name_server_port,
         node_ports: node_ports(cluster),
     })
+}
+
+/// Returns the subnets and the mesh addresses of all nodes.
+pub fn claimed(cluster: &Cluster) -> BTreeSet<Ipv4Net> {
+    cluster.nodes.values().flat_map(|node| [node.subnet, node.mesh.map(Ipv4Net::from)]).flatten().collect()
 }
 
 /// Returns the published ports, and those that containers in host mode declare.

@@ -38,9 +38,11 @@ pub(super) const NETWORK: &str = "network";
 pub(super) const MEMBERS: &str = "members";
 pub(super) const INTERFACES: &str = "interfaces";
 pub(super) const NAMESPACES: &str = "namespaces";
-pub(super) const MAPS: [&str; 22] = [
+pub(super) const CLAIMED: &str = "claimed";
+pub(super) const MAPS: [&str; 23] = [
     NODE, ENTRIES, PORTS, "bound", "beliefs", PROFILES, OPENINGS, METADATA, MESH, SERVICES, HOST, GUESTS,
     BRIDGES, CLOSED, CALLERS, ALLOWED, REFUSALS, NETWORK, MEMBERS, INTERFACES, NAMESPACES, NODE_PORTS,
+    CLAIMED,
 ];
 
 /// The programs that refuse what containers mustn't reach or be reached by. They need no mapped ports.

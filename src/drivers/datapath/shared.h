@@ -155,9 +155,25 @@ INLINE struct network *the_network(void)
 	return bpf_map_lookup_elem(&network, &only);
 }
 
+/* The subnets and the mesh addresses that nodes have. Key 0 says that the map is filled. */
+struct {
+	__uint(type, BPF_MAP_TYPE_HASH);
+	__uint(max_entries, 4096);
+	__uint(map_flags, BPF_F_NO_PREALLOC);
+	__type(key, __be32);
+	__type(value, __u32);
+} claimed SEC(".maps");
+
+INLINE int is_claimed(__be32 network)
+{
+	__be32 is_filled = 0;
+	return bpf_map_lookup_elem(&claimed, &network) || !bpf_map_lookup_elem(&claimed, &is_filled);
+}
+
+/* Whether an address is in a node's subnet. */
 INLINE int is_in_range(const struct network *net, __be32 address)
 {
-	return net->range_mask && (address & net->range_mask) == net->range;
+	return net->range_mask && (address & net->range_mask) == net->range && is_claimed(address & SUBNET_MASK);
 }
 
 /* The node's address is such a one under `mill dev`. Containers then reach it at the gateway. */
@@ -186,7 +202,7 @@ struct {
 
 INLINE int is_in_mesh(const struct network *net, __be32 address)
 {
-	return net->mesh_mask && (address & net->mesh_mask) == net->mesh;
+	return net->mesh_mask && (address & net->mesh_mask) == net->mesh && is_claimed(address);
 }
 
 /* Whether an address is another node's own, in the mesh or as its gateway. */

@@ -105,7 +105,7 @@ impl KernelMesh {
             changes.push(self.take(&device, &step)?);
         }
         state.told = wanted.peers.iter().map(|(key, peer)| (*key, peer.endpoint)).collect();
-        self.links.settle(&link, interface, &mut changes)?;
+        self.links.settle(&link, wanted, &mut changes)?;
         Ok(changes)
     }
 

@@ -1,4 +1,7 @@
-//! Interfaces and their addresses, by rtnetlink(7). Routes come with the addresses: the kernel makes one for each network.
+//! Interfaces and their addresses, by rtnetlink(7).
+//!
+//! # Why
+//! An IPv4 address has no prefix, because the kernel would route its whole network, in which an office or a VPC may have addresses too.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -6,7 +9,7 @@ use std::path::Path;
 
 use rustix::io::Errno;
 
-use super::{Change, Interface, InterfaceAddress, MeshError, refused};
+use super::{Change, InterfaceAddress, MeshError, MeshSpec, refused, routes};
 use crate::netlink::link::{ALIAS, INFO, INFO_KIND, LINK_HEAD, Link, MTU, NAME, UP};
 use crate::netlink::{self, ACKNOWLEDGED, CREATE, DUMP, Request};
 
@@ -86,10 +89,10 @@ impl Links {
     pub(super) fn settle(
         &self,
         link: &Link,
-        wanted: &Interface,
+        spec: &MeshSpec,
         changes: &mut Vec<Change>,
     ) -> Result<(), MeshError> {
-        let mtu = u32::from(wanted.mtu);
+        let mtu = u32::from(spec.interface.mtu);
         if link.alias != self.owner.0 || link.mtu != mtu || !link.is_up {
             let head = head(link.index, UP);
             let request = Request::new(NEW_LINK, ACKNOWLEDGED, &head).with(MTU, &mtu.to_ne_bytes());
@@ -97,14 +100,13 @@ impl Links {
             request.ask(None).map_err(refused("set up an interface"))?;
             changes.push(Change::Link);
         }
+
         let found = addresses(link.index)?;
-        for net in found.difference(&wanted.addresses) {
-            match change_address(DELETE_ADDRESS, ACKNOWLEDGED, link.index, *net) {
-                Ok(()) | Err(Errno::ADDRNOTAVAIL) => changes.push(Change::Stray(*net)),
-                Err(errno) => return Err(refused("take an address away")(errno)),
-            }
-        }
-        for net in wanted.addresses.difference(&found) {
+        let alone = |own: &InterfaceAddress| {
+            if own.address.is_ipv4() { InterfaceAddress { prefix: 32, ..*own } } else { *own }
+        };
+        let wanted: BTreeSet<_> = spec.interface.addresses.iter().map(alone).collect();
+        for net in wanted.difference(&found) {
             match change_address(NEW_ADDRESS, CREATE, link.index, *net) {
                 Ok(()) => changes.push(Change::Address(*net)),
                 // The machine doesn't support IPv6, or it is disabled. Then no program there listens on such an
@@ -114,6 +116,16 @@ impl Links {
                 Err(errno) => return Err(refused("add an address")(errno)),
             }
         }
+
+        // The address of an earlier version has a prefix, whose route is needed until these exist.
+        routes::claim(link.index, &spec.routes()).map_err(refused("add the routes to other nodes"))?;
+        for net in found.difference(&wanted) {
+            match change_address(DELETE_ADDRESS, ACKNOWLEDGED, link.index, *net) {
+                Ok(()) | Err(Errno::ADDRNOTAVAIL) => changes.push(Change::Stray(*net)),
+                Err(errno) => return Err(refused("take an address away")(errno)),
+            }
+        }
+
         Ok(())
     }
 }

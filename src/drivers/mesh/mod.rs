@@ -44,7 +44,7 @@ use crate::node_directory::NodeDirectoryError;
 pub use fake::FakeMesh;
 pub use kernel::KernelMesh;
 pub use keys::{MeshKey, MeshKeys};
-pub(crate) use routes::routes_of;
+pub(crate) use routes::{claim, routes_of};
 pub use tunnel::TunnelMesh;
 
 mod difference;
@@ -134,7 +134,7 @@ pub enum PlaneMesh {
 pub struct Interface {
     /// Interface name as shown by `ip link`: at most 15 bytes.
     pub name: String,
-    /// Its addresses. What else is in their networks is reached through it: the kernel makes the routes.
+    /// Its addresses, with the networks in which the peers have theirs. Of an IPv4 network, only the peers' parts are routed.
     pub addresses: BTreeSet<InterfaceAddress>,
     /// Port on which the interface listens, on all of the machine's addresses.
     pub port: NonZeroU16,
@@ -160,6 +160,16 @@ pub struct Peer {
     pub next: Option<MeshPublicKey>,
 }
 
+impl Interface {
+    /// Returns its address in the network of `to`.
+    fn source_for(&self, to: Ipv4Addr) -> Option<Ipv4Addr> {
+        self.addresses.iter().find_map(|own| match own.address {
+            IpAddr::V4(address) if Ipv4Net::new(address, own.prefix).ok()?.contains(&to) => Some(address),
+            _ => None,
+        })
+    }
+}
+
 impl Peer {
     /// Returns WireGuard's allowed IPs.
     fn allowed(&self) -> BTreeSet<IpNet> {
@@ -168,6 +178,16 @@ impl Peer {
 }
 
 impl MeshSpec {
+    /// Returns the IPv4 networks of the peers, each with this node's address in the same range.
+    fn routes(&self) -> BTreeMap<Ipv4Net, Ipv4Addr> {
+        let peers = self.peers.iter().filter(|(key, _)| **key != self.interface.key);
+        let route = |network| match network {
+            IpNet::V4(network) => Some((network, self.interface.source_for(network.addr())?)),
+            IpNet::V6(_) => None,
+        };
+        peers.flat_map(|(_, peer)| peer.allowed()).filter_map(route).collect()
+    }
+
     /// Returns true if a peer is about to change its key. The process that carries the mesh then checks often.
     pub fn awaits_a_key(&self) -> bool {
         self.peers.values().any(|peer| peer.next.is_some())

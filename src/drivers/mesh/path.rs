@@ -15,7 +15,6 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use mill_model::Ipv4Net;
 use rustix::net::sockopt::{Ipv4PathMtuDiscovery, ip_mtu, ipv6_mtu, set_ip_mtu_discover};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, ipproto, socket_with};
 use tokio::net::UdpSocket;
@@ -49,12 +48,8 @@ pub(super) async fn fit(spec: &MeshSpec, patience: Duration) -> Result<PathMtus,
     let peers: BTreeMap<Ipv4Addr, Peer> =
         spec.peers.values().filter_map(|peer| Some((address(peer)?, peer.clone()))).collect();
     let (name, full) = (spec.interface.name.clone(), spec.interface.mtu);
-    let networks = spec.interface.addresses.iter().filter_map(|net| match net.address {
-        IpAddr::V4(address) => Ipv4Net::new(address, net.prefix).ok(),
-        IpAddr::V6(_) => None,
-    });
-    let networks: Vec<Ipv4Net> = networks.collect();
-    let source_for = move |to: Ipv4Addr| networks.iter().find(|net| net.contains(&to)).map(Ipv4Net::addr);
+    let own_end = spec.interface.clone();
+    let source_for = move |to| own_end.source_for(to);
     let Some(own) = peers.keys().copied().find_map(&source_for).map(IpAddr::V4) else {
         return Ok(PathMtus::new());
     };
@@ -69,8 +64,9 @@ pub(super) async fn fit(spec: &MeshSpec, patience: Duration) -> Result<PathMtus,
             let mtu = arrived.min(undivided(peer.endpoint).unwrap_or(full));
             let limit = (mtu < full).then_some(mtu);
             narrow.extend(limit.map(|mtu| (address, mtu)));
-            for address in &peer.addresses {
-                routes::limit(interface, (*address).into(), None, limit)?;
+            for to in &peer.addresses {
+                let source = if to.is_ipv4() { source_for(address) } else { None };
+                routes::limit(interface, (*to).into(), source, limit)?;
             }
             if let Some(subnet) = peer.subnet {
                 routes::limit(interface, subnet.into(), source_for(subnet.addr()), limit)?;

@@ -1,5 +1,6 @@
-//! Reads this machine's routes by rtnetlink(7), and makes those of narrow paths.
+//! Reads this machine's routes by rtnetlink(7), and makes those to other nodes.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
 use mill_model::{IpNet, Ipv4Net};
@@ -17,6 +18,7 @@ const GET_ROUTE: u16 = 26;
 /// Attributes of a route.
 const DESTINATION: u16 = 1;
 const INTERFACE: u16 = 4;
+const PRIORITY: u16 = 6;
 const SOURCE: u16 = 7;
 const METRICS: u16 = 8;
 const METRIC_LOCK: u16 = 1;
@@ -30,6 +32,9 @@ const MAIN: u8 = 254;
 const STATIC: u8 = 4;
 const LINK: u8 = 253;
 
+/// The protocol number and the metric of the routes to other nodes. Those of narrow paths take precedence.
+const TO_NODE: u8 = 110;
+
 /// Every link that carries IPv6 takes packets of this size (RFC 8200 §5), and the kernel refuses a smaller limit.
 const MTU_V6_MIN: u16 = 1280;
 
@@ -41,7 +46,10 @@ const HEAD: usize = 12;
 
 /// All networks to which there is a way but the default one, but for those of this Mill's interfaces.
 pub(super) fn networks(owner: &Owner) -> Result<Vec<Ipv4Net>, MeshError> {
-    let own: Vec<u32> = owner.links()?.into_iter().map(|link| link.index).collect();
+    let links = netlink::link::all().map_err(refused("list interfaces"))?;
+    let of_containers =
+        links.into_iter().filter(|link| link.alias.starts_with(crate::datapath::ALIAS_PREFIX));
+    let own: Vec<u32> = owner.links()?.into_iter().chain(of_containers).map(|link| link.index).collect();
     let answers = all().map_err(refused("list routes"))?;
     let mut networks: Vec<Ipv4Net> = answers.iter().filter_map(|answer| read(answer, &own)).collect();
     networks.sort_unstable();
@@ -64,6 +72,29 @@ fn all() -> Result<Vec<Vec<u8>>, Errno> {
     let mut head = [0; HEAD];
     head[0] = INET;
     Request::new(GET_ROUTE, DUMP, &head).ask(None)
+}
+
+/// Routes exactly these networks through an interface, each with its source address. Other routes of the interface stay.
+pub(crate) fn claim(interface: u32, wanted: &BTreeMap<Ipv4Net, Ipv4Addr>) -> Result<(), Errno> {
+    let request = |kind, flags, to: &Ipv4Net| {
+        let head = [INET, to.prefix_len(), 0, 0, MAIN, TO_NODE, LINK, UNICAST, 0, 0, 0, 0];
+        Request::new(kind, flags, &head)
+            .with(DESTINATION, &to.addr().octets())
+            .with(INTERFACE, &interface.to_ne_bytes())
+            .with(PRIORITY, &u32::from(TO_NODE).to_ne_bytes())
+    };
+
+    let present = routes_of(TO_NODE)?;
+    for (to, from) in wanted.iter().filter(|(to, _)| !present.contains(to)) {
+        request(NEW_ROUTE, REPLACE, to).with(SOURCE, &from.octets()).ask(None)?;
+    }
+    for stale in present.iter().filter(|to| !wanted.contains_key(to)) {
+        match request(DELETE_ROUTE, ACKNOWLEDGED, stale).ask(None) {
+            Ok(_) | Err(Errno::SRCH) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
 }
 
 /// Limits the packets that go to a network through an interface, by a route for it alone. `None`: the interface's own limit holds.

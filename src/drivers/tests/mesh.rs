@@ -83,7 +83,7 @@ fn what_somebody_removed_is_there_again_and_what_is_not_ours_stays() {
         meet(&mut nodes);
         let [one, two] = &mut nodes;
         for (removed, changes) in [
-            ("ip addr del 10.99.0.1/16 dev mill0", "10.99.0.1/16 added"),
+            ("ip addr del 10.99.0.1/32 dev mill0", "10.99.0.1/32 added"),
             ("ip addr add 10.98.0.1/16 dev mill0", "10.98.0.1/16 removed"),
             ("ip link set mill0 mtu 1300", "interface set up"),
         ] {

@@ -24,6 +24,7 @@ fn table() -> NetworkTable {
         range: "172.16.0.0/16".parse().unwrap(),
         subnet: "172.16.0.0/22".parse().unwrap(),
         overlay: Overlay::Vxlan(BTreeMap::new()),
+        claimed: ["172.16.0.0/22".parse().unwrap()].into(),
         name_service: None,
         name_server_port: None,
         node_ports: [].into(),

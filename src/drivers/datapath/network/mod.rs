@@ -42,6 +42,9 @@ use crate::{dns, sockets};
 const VETH_PREFIX: &str = "mill-";
 const VXLAN: &str = "millvx0";
 
+/// The beginning of the aliases of these interfaces.
+pub(crate) const ALIAS_PREFIX: &str = "mill:";
+
 /// With VXLAN's 50 bytes, such a packet fits into the 1,450 of the narrowest common cloud networks.
 const VXLAN_MTU: u16 = 1400;
 const VXLAN_BYTES: u32 = 50;
@@ -66,7 +69,7 @@ pub(super) struct NodeNetwork {
 impl NodeNetwork {
     /// `cgroup_parent` tells this Mill from others on the machine.
     pub(super) fn new(pins: Pins, cgroup_parent: &str) -> Self {
-        let owner = format!("mill:{:08x}", crc32fast::hash(cgroup_parent.as_bytes()));
+        let owner = format!("{ALIAS_PREFIX}{:08x}", crc32fast::hash(cgroup_parent.as_bytes()));
         Self {
             pins,
             owner,
@@ -109,6 +112,10 @@ impl NodeNetwork {
             Overlay::Vxlan(_) => &[Hook::FromVxlan, Hook::ToVxlan],
         };
         overlay.map_or(Ok(()), |index| self.add_filters(index, hooks))?;
+        if let (Overlay::Vxlan(nodes), Some(index)) = (&table.overlay, overlay) {
+            let routes = nodes.keys().map(|subnet| (*subnet, gateway(table.subnet))).collect();
+            crate::mesh::claim(index, &routes).map_err(refused("add the routes to other nodes"))?;
+        }
         links::reject_unassigned(Some(table.subnet)).map_err(refused("add a route for the node's subnet"))?;
 
         let containers = self.containers(&all);
@@ -228,7 +235,7 @@ impl NodeNetwork {
         if matches!(table.overlay, Overlay::Mesh(_)) {
             return Ok(links::index_of(mesh::INTERFACE));
         }
-        let address = Ipv4Net::new_assert(gateway(table.subnet), table.range.prefix_len());
+        let address = Ipv4Net::from(gateway(table.subnet));
         let alias = format!("{} {address}", self.owner);
         match all.iter().find(|link| link.name == VXLAN) {
             Some(link) if link.alias == alias && link.is_up => return Ok(Some(link.index)),

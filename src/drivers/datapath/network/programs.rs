@@ -15,7 +15,7 @@ use mill_model::ports::Protocol;
 use super::attachment::AttachedContainer;
 use super::error::refused;
 use super::links;
-use crate::datapath::layout::{INTERFACES, MAPS, NAMESPACES, NETWORK, NODE_PORTS, joined};
+use crate::datapath::layout::{CLAIMED, INTERFACES, MAPS, NAMESPACES, NETWORK, NODE_PORTS, joined};
 use crate::datapath::pins::Pins;
 use crate::datapath::programs::loaded;
 use crate::datapath::{DatapathError, maps};
@@ -108,6 +108,7 @@ pub(super) fn write_network(
     };
     maps::write_all(pins, NODES, &nodes)?;
     write_node_ports(pins, table)?;
+    write_claimed(pins, table)?;
     let addresses = [
         table.range.network(),
         table.range.netmask(),
@@ -123,6 +124,15 @@ pub(super) fn write_network(
         numbers.map(u32::to_ne_bytes).as_flattened(),
     ]);
     maps::write_only(pins, NETWORK, &network).map(drop)
+}
+
+fn write_claimed(pins: &Pins, table: &NetworkTable) -> Result<(), DatapathError> {
+    let networks = table.claimed.iter().map(|network| (key(network.network()), 1_u32));
+    // Key 0 says that the map is filled, so it can't come first.
+    for (network, value) in networks.clone() {
+        maps::write_one(pins, CLAIMED, network, value)?;
+    }
+    maps::write_all(pins, CLAIMED, &networks.chain([(0, 1)]).collect()).map(drop)
 }
 
 fn write_node_ports(pins: &Pins, table: &NetworkTable) -> Result<(), DatapathError> {

@@ -55,8 +55,9 @@ impl TunnelMesh {
     fn settle(&self, wanted: MeshSpec) -> Result<Vec<Change>, MeshError> {
         let key = self.keys.find(&wanted.interface.key)?;
         let mut carried = self.carried.lock().unwrap_or_else(PoisonError::into_inner);
-        let (interface, mut changes) = (wanted.interface.clone(), vec![]);
-        let name = &interface.name;
+        let spec = wanted.clone();
+        let mut changes = vec![];
+        let name = &spec.interface.name;
         let found = self.links.find(name, &mut changes)?;
         let is_carried = |of: &mut CarriedDevice| {
             of.name == *name
@@ -79,7 +80,7 @@ impl TunnelMesh {
             }
         };
         changes.extend(of.thread.ask(move |carrier| carrier.settle(&wanted, &key))??);
-        self.links.settle(&link, &interface, &mut changes)?;
+        self.links.settle(&link, &spec, &mut changes)?;
         Ok(changes)
     }
 }

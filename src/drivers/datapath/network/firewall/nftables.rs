@@ -35,7 +35,7 @@ pub(super) fn script(spec: &FirewallSpec, plan: &ForwardingPlan) -> String {
         iifname "{VETH_PREFIX}*" ct state new tcp flags & (syn | ack) != syn drop
         {docker}
         iifname "{VETH_PREFIX}*" accept
-        ip daddr {range} iifname != "docker*" iifname != "br-*" drop
+        ip daddr {range} oifname "mill*" iifname != "docker*" iifname != "br-*" drop
         # With br_netfilter, frames that a bridge switches pass this hook too.
         meta iifkind "bridge" meta oifkind "bridge" accept
         {guard}
