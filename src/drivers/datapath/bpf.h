@@ -68,6 +68,7 @@ enum {
 	IPV6_DESTINATION = 24,
 	/* The loopback device is the first of its network namespace. */
 	LOOPBACK = 1,
+	DISCARD = 9,
 	DNS = 53,
 	HTTP = 80,
 	HTTPS = 443,

@@ -39,10 +39,34 @@ pub(super) const MEMBERS: &str = "members";
 pub(super) const INTERFACES: &str = "interfaces";
 pub(super) const NAMESPACES: &str = "namespaces";
 pub(super) const CLAIMED: &str = "claimed";
-pub(super) const MAPS: [&str; 23] = [
-    NODE, ENTRIES, PORTS, "bound", "beliefs", PROFILES, OPENINGS, METADATA, MESH, SERVICES, HOST, GUESTS,
-    BRIDGES, CLOSED, CALLERS, ALLOWED, REFUSALS, NETWORK, MEMBERS, INTERFACES, NAMESPACES, NODE_PORTS,
+pub(super) const BELIEFS: &str = "beliefs";
+pub(super) const UDP_CLIENTS: &str = "udp_clients";
+pub(super) const MAPS: [&str; 25] = [
+    NODE,
+    ENTRIES,
+    PORTS,
+    "bound",
+    BELIEFS,
+    PROFILES,
+    OPENINGS,
+    METADATA,
+    MESH,
+    SERVICES,
+    HOST,
+    GUESTS,
+    BRIDGES,
+    CLOSED,
+    CALLERS,
+    ALLOWED,
+    REFUSALS,
+    NETWORK,
+    MEMBERS,
+    INTERFACES,
+    NAMESPACES,
+    NODE_PORTS,
     CLAIMED,
+    "udp_owners",
+    UDP_CLIENTS,
 ];
 
 /// The programs that refuse what containers mustn't reach or be reached by. They need no mapped ports.

@@ -202,6 +202,23 @@ struct {
 	__type(value, struct caller);
 } callers SEC(".maps");
 
+/* The containers of UDP sockets that are connected to a service. The daemon connects those again in their name (datagrams.rs). */
+struct {
+	__uint(type, BPF_MAP_TYPE_SK_STORAGE);
+	__uint(map_flags, BPF_F_NO_PREALLOC);
+	__type(key, __s32);
+	__type(value, __u64);
+} udp_owners SEC(".maps");
+
+/* The network namespaces of containers that have had such sockets. */
+struct {
+	__uint(type, BPF_MAP_TYPE_HASH);
+	__uint(max_entries, 4096);
+	__uint(map_flags, BPF_F_NO_PREALLOC);
+	__type(key, __u64);
+	__type(value, __u32);
+} udp_clients SEC(".maps");
+
 INLINE int is_v4(const __be32 *at)
 {
 	return !at[0] && !at[1] && at[2] == htonl(0xffff);
@@ -685,8 +702,26 @@ INLINE int choose_replica(struct place *place, __u8 protocol)
 	return REPLICA;
 }
 
+/* Connects a UDP socket to a closed port of the node, until its service has a replica. Few programs would connect again. */
+INLINE int await_replica(struct bpf_sock_addr *ctx, struct place *place, __be32 node, int is_datagram)
+{
+	if (is_datagram || spoken(ctx) != IPPROTO_UDP)
+		return 0;
+	place->at[3] = node;
+	place->port = DISCARD;
+	return 1;
+}
+
+/* The container that a call is for: the caller's own, or else that of the socket. */
+INLINE __u64 owner(struct bpf_sock_addr *ctx, const struct node *node)
+{
+	__u64 id = container(node);
+	__u64 *recorded = id ? 0 : bpf_sk_storage_get(&udp_owners, ctx->sk, 0, 0);
+	return recorded ? *recorded : id;
+}
+
 /* Whether the calling container may reach a place. One that isn't known may reach no closed service. */
-INLINE int may_call(const struct place *place, __u8 protocol)
+INLINE int may_call(struct bpf_sock_addr *ctx, const struct place *place, __u8 protocol)
 {
 	struct replica_port port = { .port = place->port, .protocol = protocol };
 	set(port.at, place->at);
@@ -701,7 +736,7 @@ INLINE int may_call(const struct place *place, __u8 protocol)
 	struct node *node = service ? the_node() : 0;
 	if (!service || !node)
 		return 1;
-	__u64 id = container(node);
+	__u64 id = owner(ctx, node);
 	struct caller *caller = bpf_map_lookup_elem(&callers, &id);
 	if (allows(*service, caller))
 		return 1;
@@ -759,7 +794,7 @@ INLINE int is_attached(struct bpf_sock_addr *ctx)
 
 /* Leads a container with its own namespace to a replica, or to the name server. That is at the gateway, because a VPN client
  * sends all other addresses of the node into its tunnel. */
-INLINE int send_from_own_namespace(struct bpf_sock_addr *ctx, struct place *place)
+INLINE int send_from_own_namespace(struct bpf_sock_addr *ctx, struct place *place, int is_datagram)
 {
 	struct network *net = the_network();
 	if (!net || !net->gateway || !spoken(ctx) || !is_v4(place->at))
@@ -770,8 +805,15 @@ INLINE int send_from_own_namespace(struct bpf_sock_addr *ctx, struct place *plac
 		place->port = net->name_server_port;
 	} else {
 		int choice = choose_replica(place, spoken(ctx));
-		if (choice != REPLICA)
-			return choice == NO_REPLICA ? refuse(ctx, place) : ALLOW;
+		if (choice == NO_SERVICE)
+			return ALLOW;
+		if (choice == NO_REPLICA && !await_replica(ctx, place, net->gateway, is_datagram))
+			return refuse(ctx, place);
+		if (!is_datagram && spoken(ctx) == IPPROTO_UDP && is_attached(ctx)) {
+			__u64 cookie = bpf_get_netns_cookie(ctx);
+			__u32 present = 1;
+			bpf_map_update_elem(&udp_clients, &cookie, &present, BPF_NOEXIST);
+		}
 		if (is_loopback4(place->at[3]))
 			place->at[3] = net->gateway;
 	}
@@ -784,24 +826,30 @@ INLINE int send_from_own_namespace(struct bpf_sock_addr *ctx, struct place *plac
 INLINE int send_to(struct bpf_sock_addr *ctx, struct place *place, struct place *direct, int is_datagram)
 {
 	if (has_own_namespace(ctx)) {
-		int verdict = send_from_own_namespace(ctx, place);
+		int verdict = send_from_own_namespace(ctx, place, is_datagram);
 		*direct = *place;
 		return verdict;
 	}
 	struct place asked = *place;
 	int choice = choose_replica(place, spoken(ctx));
 	*direct = *place;
+	struct node *node = the_node();
+	if (node && choice != NO_SERVICE && !is_datagram && spoken(ctx) == IPPROTO_UDP) {
+		__u64 id = container(node);
+		bpf_sk_storage_get(&udp_owners, ctx->sk, &id, BPF_SK_STORAGE_GET_F_CREATE);
+	}
 	if (choice == NO_REPLICA) {
 		/* A replica that starts reaches itself at the name of its service. */
 		struct profile *profile = the_profile();
-		if (!profile || profile->service != place->at[3])
+		if (profile && profile->service == place->at[3])
+			set_v4(place->at, 0x7f000001);
+		else if (!node || !await_replica(ctx, place, node->v4[3], is_datagram))
 			return refuse(ctx, place);
-		set_v4(place->at, 0x7f000001);
 	}
 	/* A replica's port may have the number of one that the caller binds. */
 	if (choice != REPLICA && reach(ctx, place, is_datagram) != ALLOW)
 		return refuse(ctx, place);
-	if (!may_call(place, spoken(ctx)) || is_closed_node_port(ctx, place))
+	if (!may_call(ctx, place, spoken(ctx)) || is_closed_node_port(ctx, place))
 		return refuse(ctx, place);
 	if (choice != NO_SERVICE)
 		remember_peer(ctx, &asked, place);

@@ -60,6 +60,7 @@ pub use network::firewall::TableGuard;
 pub(crate) use network::{ALIAS_PREFIX, in_namespace};
 pub use network::{Attachment, NetworkError, PathReport, PathTargets};
 
+mod datagrams;
 mod docker;
 mod fake;
 mod isolation;

@@ -6,13 +6,14 @@
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV4};
+use std::os::fd::{AsRawFd as _, BorrowedFd};
 
 use mill_model::ports::Protocol;
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, ipproto, netlink};
 
 use super::tables::Row;
-use crate::netlink::{ACKNOWLEDGED, DUMP, Request};
+use crate::netlink::{ACKNOWLEDGED, DUMP, Request, attribute};
 
 /// Kinds of requests (linux/sock_diag.h).
 const BY_FAMILY: u16 = 20;
@@ -34,6 +35,48 @@ const ASKED: [(AddressFamily, Protocol); 4] = [
     (AddressFamily::INET, Protocol::Udp),
     (AddressFamily::INET6, Protocol::Udp),
 ];
+
+/// Attributes that request the values of BPF socket storage, and that hold them (linux/inet_diag.h, linux/sock_diag.h).
+const REQUEST_STORAGES: u16 = 2;
+const REQUEST_MAP: u16 = 1;
+const STORAGES: u16 = 20;
+const STORAGE: u16 = 1;
+const STORAGE_VALUE: u16 = 3;
+
+/// Bytes of an `inet_diag_msg`.
+const MESSAGE_BYTES: usize = 72;
+
+/// A UDP socket with an IPv4 peer.
+pub(crate) struct ConnectedDatagrams {
+    pub(crate) inode: u64,
+    pub(crate) peer: SocketAddrV4,
+    /// Its value in the BPF map.
+    pub(crate) storage: Vec<u8>,
+}
+
+/// Lists those of this network namespace that have a value in a map of socket storage.
+pub(crate) fn connected_datagrams(map: BorrowedFd<'_>) -> Result<Vec<ConnectedDatagrams>, Errno> {
+    let mut found = vec![];
+    for family in [AddressFamily::INET, AddressFamily::INET6] {
+        let read = |answer: &Vec<u8>| {
+            let (IpAddr::V4(address), port) = peer(answer.get(4..)?.first_chunk()?, family)? else {
+                return None;
+            };
+            let storage = [STORAGES, STORAGE, STORAGE_VALUE]
+                .into_iter()
+                .try_fold(answer.get(MESSAGE_BYTES..)?, attribute)?;
+            Some(ConnectedDatagrams {
+                inode: row(answer, Protocol::Udp)?.inode,
+                peer: SocketAddrV4::new(address, port),
+                storage: storage.to_vec(),
+            })
+        };
+        let request = Request::new(BY_FAMILY, DUMP, &sockets(family, Protocol::Udp, CONNECTED, &ANY))
+            .nest(REQUEST_STORAGES, |maps| maps.with(REQUEST_MAP, &map.as_raw_fd().to_ne_bytes()));
+        found.extend(request.ask(Some(netlink::SOCK_DIAG))?.iter().filter_map(read));
+    }
+    Ok(found)
+}
 
 /// All of this network namespace.
 ///

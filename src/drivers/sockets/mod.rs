@@ -22,9 +22,10 @@ use mill_model::ports::Protocol;
 use thiserror::Error;
 
 pub use abstracts::AbstractListener;
-pub(crate) use diag::disconnect;
+pub(crate) use diag::{ConnectedDatagrams, connected_datagrams, disconnect};
 pub use fake::FakeSockets;
 pub use proc::ProcSockets;
+pub(crate) use proc::duplicate;
 
 /// The machine's listening sockets.
 pub trait Sockets: Clone + Send + Sync + 'static {

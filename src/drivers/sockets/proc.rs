@@ -16,6 +16,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use mill_model::ContainerName;
 use rustix::io::Errno;
+use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
 
 use super::tables::{Row, TABLES, rows};
 use super::{AbstractListener, Listener, PortFilter, SocketHolder, Sockets, SocketsError, diag};
@@ -121,7 +122,7 @@ impl ProcSockets {
     }
 
     /// For each socket a link `/proc/PID/fd/N` that leads to it.
-    pub(super) fn links(&self, mut sought: BTreeSet<u64>) -> BTreeMap<u64, PathBuf> {
+    pub(crate) fn links(&self, mut sought: BTreeSet<u64>) -> BTreeMap<u64, PathBuf> {
         let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner).clone();
         seen.retain(|inode, link| !sought.contains(inode) || leads_to(link) == Some(*inode));
         sought.retain(|inode| !seen.contains_key(inode));
@@ -173,6 +174,19 @@ fn container(parent: &str, cgroups: &str) -> Option<ContainerName> {
         let (_, name) = path.split_once(&below)?;
         name.split('/').next()?.parse().ok()
     })
+}
+
+/// Copies the descriptor of another process' UDP socket, which `link` leads to (pidfd_getfd(2)).
+pub(crate) fn duplicate(link: &Path, inode: u64) -> io::Result<std::net::UdpSocket> {
+    let number = |from_end| link.iter().nth_back(from_end)?.to_str()?.parse::<i32>().ok();
+    let (pid, descriptor) =
+        number(2).and_then(Pid::from_raw).zip(number(0)).ok_or(io::ErrorKind::InvalidInput)?;
+    let copy = pidfd_getfd(pidfd_open(pid, PidfdFlags::empty())?, descriptor, PidfdGetfdFlags::empty())?;
+    // The process may have reused the number.
+    if rustix::fs::fstat(&copy)?.st_ino != inode {
+        return Err(io::ErrorKind::NotFound.into());
+    }
+    Ok(copy.into())
 }
 
 #[cfg(test)]

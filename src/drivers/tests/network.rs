@@ -4,13 +4,14 @@
 
 use std::collections::BTreeMap;
 use std::io::{Read as _, Write as _};
-use std::net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpStream, UdpSocket};
 use std::time::Duration;
 
 use mill_drivers::datapath::{Attachment, Datapath as _, KernelDatapath, NodeNet};
 use mill_drivers::ingress::name_client;
 use mill_model::container_network::{NetworkTable, Overlay};
 use mill_model::isolation::{Callers, IsolationTable};
+use mill_model::ports::{Protocol, ServicePort};
 use mill_model::spec::NetworkMembership;
 use mill_model::{ContainerOptions, Workload};
 
@@ -243,6 +244,51 @@ fn container_sees_the_client_that_the_ingress_names() {
             assert_eq!(server.recv_from(&mut buffer).unwrap(), (size, client));
             server.send_to(&buffer[..size], client).unwrap();
             assert_eq!(ingress.recv(&mut buffer).unwrap(), size);
+        }
+    });
+}
+
+#[test]
+fn connected_udp_socket_follows_its_service_within_the_policy() {
+    on_a_machine("connected_udp_socket_follows_its_service_within_the_policy", async |machine: Machine| {
+        let datapath = datapath(&machine).await;
+        let (mut private, _) = attached(&machine, &datapath, 2, &ContainerOptions::default()).await;
+        for name in ["web-2222.1", "foe-2222.1"] {
+            machine.container(&datapath, name, &[]).await;
+        }
+        let mut mapped = machine.program(Some("web-2222.1"));
+        let mut forbidden = machine.program(Some("foe-2222.1"));
+        let members = [(2, "web"), (3, "statsd"), (4, "statsd")];
+        let isolation = IsolationTable {
+            members: members.map(|(last, name)| (Ipv4Addr::new(172, 16, 0, last), workload(name))).into(),
+            callers: [(workload("statsd"), [Callers::One(workload("web"))].into())].into(),
+            allocs: [(container("web-2222.1").alloc, workload("web"))].into(),
+            ..IsolationTable::default()
+        };
+        datapath.isolate(&isolation).await.unwrap();
+
+        let service = ServicePort { address: [10, 98, 0, 7].into(), port: None, protocol: Protocol::Udp };
+        datapath.serve(&[(service, [].into())].into()).await.unwrap();
+        forbidden.told("connect u udp 10.98.0.7:8125");
+        let mut clients = [(&mut private, "[::ffff:10.98.0.7]:8125"), (&mut mapped, "10.98.0.7:8125")];
+        for (client, asked) in &mut clients {
+            assert_eq!(client.told(&format!("connect u udp {asked}")), *asked, "before there is a replica");
+        }
+
+        for number in [3, 4] {
+            let (mut statsd, _) = attached(&machine, &datapath, number, &ContainerOptions::default()).await;
+            statsd.told("bind udp udp 0.0.0.0:8125");
+            let replica = SocketAddrV4::new(Ipv4Addr::new(172, 16, 0, number), 0);
+            datapath.serve(&[(service, [replica].into())].into()).await.unwrap();
+
+            // If this arrived, it would get the first answer.
+            forbidden.told("write u");
+            for (client, asked) in &mut clients {
+                assert_eq!(client.told("write u"), "sent");
+                let from = statsd.told("receive udp");
+                statsd.told(&format!("send udp {from}"));
+                assert_eq!(client.told("receive u"), *asked);
+            }
         }
     });
 }

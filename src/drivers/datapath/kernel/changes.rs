@@ -116,6 +116,13 @@ impl DatapathState {
     pub(super) fn serve(&self, table: &ServiceTable) -> Result<(), DatapathError> {
         let mut known = self.services.lock().unwrap_or_else(PoisonError::into_inner);
         *known = Some(maps::write_services(&self.pins, table, known.take())?);
+        drop(known);
+        if let Err(error) = self.network().reconnect_datagrams(table) {
+            tracing::warn!(
+                error = crate::error_chain(&error),
+                "connected UDP sockets may keep sending to former replicas"
+            );
+        }
         Ok(())
     }
 

@@ -20,7 +20,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddrV4};
 
+use aya::maps::MapData;
 use mill_model::container_network::{NetworkTable, Overlay, gateway};
+use mill_model::ports::ServiceTable;
 use mill_model::{ContainerName, Ipv4Net, mesh};
 
 use self::attachment::AttachedContainer;
@@ -32,8 +34,9 @@ use self::firewall::FirewallSpec;
 use self::paths::PathOrigins;
 pub use self::paths::{PathReport, PathTargets};
 use self::programs::{Hook, Programs};
+use super::layout::{BELIEFS, UDP_CLIENTS};
 use super::pins::Pins;
-use super::{DatapathError, netns};
+use super::{DatapathError, datagrams, maps, netns};
 use crate::host::Uplink;
 use crate::netlink::link::{self, Link};
 use crate::{dns, sockets};
@@ -180,12 +183,28 @@ impl NodeNetwork {
             return Ok(0);
         }
         let mut closed = 0;
-        for (namespace, _) in self.namespaces()? {
+        for (namespace, _) in self.namespaces(|_| true)? {
             closed += in_namespace(&namespace, || {
                 sockets::disconnect(peers).map_err(refused("close connections"))
             })?;
         }
         Ok(closed)
+    }
+
+    /// Moves the connected UDP sockets of the node and of its containers away from former replicas.
+    pub(super) fn reconnect_datagrams(&self, services: &ServiceTable) -> Result<(), DatapathError> {
+        let beliefs = MapData::from_pin(self.pins.map(BELIEFS)).map_err(maps::failed(BELIEFS))?;
+        let find = || datagrams::find(&beliefs, services).map_err(refused("list UDP sockets"));
+        let mut stale = find()?;
+
+        let clients: BTreeMap<u64, u32> = maps::read_all(&self.pins, UDP_CLIENTS)?.into_iter().collect();
+        if !clients.is_empty() {
+            for (namespace, _) in self.namespaces(|container| clients.contains_key(&container.cookie))? {
+                stale.extend(in_namespace(&namespace, find)?);
+            }
+        }
+        datagrams::reconnect(&stale);
+        Ok(())
     }
 
     /// Returns the places from which the paths are tried. `None`: the cluster has no container network.
@@ -194,14 +213,17 @@ impl NodeNetwork {
         let port = table.name_server_port.unwrap_or(dns::PORT);
         let name_server = [*node, gateway(table.subnet)].map(|address| (address, port).into());
         let containers = self
-            .namespaces()?
+            .namespaces(|_| true)?
             .into_iter()
             .map(|(namespace, container)| (namespace, container.may_leave_cluster()));
         Ok(Some(PathOrigins { containers: containers.collect(), name_server }))
     }
 
     /// Opens the namespaces of the containers that still run.
-    fn namespaces(&self) -> Result<Vec<(File, AttachedContainer)>, NetworkError> {
+    fn namespaces(
+        &self,
+        is_wanted: impl Fn(&AttachedContainer) -> bool,
+    ) -> Result<Vec<(File, AttachedContainer)>, NetworkError> {
         let open = |container: AttachedContainer| {
             let namespace = namespace_of(container.pid).ok()?;
             // Another process may have its number now.
@@ -211,6 +233,7 @@ impl NodeNetwork {
         Ok(self
             .containers(&link::all().map_err(refused("list interfaces"))?)
             .into_values()
+            .filter(is_wanted)
             .filter_map(open)
             .collect())
     }

@@ -82,6 +82,10 @@ fn carry_out(sockets: &mut BTreeMap<String, OwnedFd>, words: &[&str]) -> Result<
             sendto(&sockets[*name], b"hello", SendFlags::empty(), &address)?;
             Ok("sent".to_owned())
         }
+        ["write", name] => {
+            rustix::io::write(&sockets[*name], b"hello")?;
+            Ok("sent".to_owned())
+        }
         ["receive", name] => {
             let mut buffer = [0; 16];
             let (_, _, from) = recvfrom(&sockets[*name], buffer.as_mut_slice(), RecvFlags::empty())?;
