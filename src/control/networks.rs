@@ -47,6 +47,7 @@ pub fn table(cluster: &Cluster, here: NodeId, name_server_port: Option<u16>) -> 
         subnet: cluster.nodes.get(&here)?.subnet?,
         overlay: cluster.networks.mesh.map_or_else(vxlan, Overlay::Mesh),
         claimed: claimed(cluster),
+        allows_ipv6: cluster.settings.container_ipv6,
         name_service: cluster.networks.name_server(),
         name_server_port,
         node_ports: node_ports(cluster),

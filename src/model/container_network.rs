@@ -40,6 +40,8 @@ pub struct NetworkTable {
     pub range: Ipv4Net,
     pub subnet: Ipv4Net,
     pub overlay: Overlay,
+    /// The setting `container-ipv6`.
+    pub allows_ipv6: bool,
     /// The subnets and the mesh addresses of all nodes. The rest of both ranges may belong to other networks.
     pub claimed: BTreeSet<Ipv4Net>,
     /// The service address of the name server.

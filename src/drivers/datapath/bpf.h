@@ -62,9 +62,11 @@ enum {
 	SOL_SOCKET = 1,
 	SO_BINDTODEVICE = 25,
 	ETH_P_IP = 0x0800,
+	ETH_P_IPV6 = 0x86dd,
 	/* Where headers have the addresses (RFC 791, RFC 8200). */
 	IPV4_SOURCE = 12,
 	IPV4_DESTINATION = 16,
+	IPV6_SOURCE = 8,
 	IPV6_DESTINATION = 24,
 	/* The loopback device is the first of its network namespace. */
 	LOOPBACK = 1,

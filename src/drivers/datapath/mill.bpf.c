@@ -21,16 +21,6 @@ enum { REFUSE = 0, ALLOW = 1 };
 
 /* Layout 1, as layout.rs has it. A change of any of these structures is another layout: maps of another name. */
 
-/* What is so for all containers. */
-struct node {
-	__u64 parent; /* id of the cgroup of all containers; 0: nothing is known yet */
-	__be32 v4[4]; /* where mapped ports are reached, as ::ffff:a.b.c.d */
-	__be32 v6[4]; /* and for sockets that speak IPv6 alone; all 0: there is none */
-	__be32 net[2]; /* what all private IPv6 addresses begin with */
-	__u16 first, last; /* the pool of mapped ports */
-	__u16 own[6]; /* Mill's own ports; 0: none */
-};
-
 /* A container, by the id of its cgroup. */
 struct entry {
 	__be32 v4[4]; /* its private loopback, as ::ffff:127.a.b.c */
@@ -99,13 +89,6 @@ struct belief {
 
 /* Kinds of sockets: reached from everywhere; from its own container; not ours to map; whatever the kernel gave it. */
 enum { IS_MAPPED = 1, IS_PRIVATE = 2, IS_FREE = 3, IS_OPEN = 4 };
-
-struct {
-	__uint(type, BPF_MAP_TYPE_ARRAY);
-	__uint(max_entries, 1);
-	__type(key, __u32);
-	__type(value, struct node);
-} node SEC(".maps");
 
 struct {
 	__uint(type, BPF_MAP_TYPE_HASH);

@@ -22,7 +22,11 @@ char LICENSE[] SEC("license") = "Dual MIT/GPL";
 /* The largest packets of containers, as in mesh.rs and network/mod.rs. */
 enum { MESH_MTU = 1420, VXLAN_MTU = 1400 };
 
-enum { MAY_LEAVE_CLUSTER = 1, MAY_ASK_METADATA = 2 };
+enum { MAY_LEAVE_CLUSTER = 1, MAY_ASK_METADATA = 2, HAS_IPV6 = 4 };
+
+/* A container's IPv6 address is fd6d:696c:6c00::/96 and its IPv4 address, as in links.rs. */
+#define IPV6_PREFIX_0 0xfd6d696c
+#define IPV6_PREFIX_1 0x6c000000
 
 /* By the addresses of this node's containers. */
 struct {
@@ -197,9 +201,40 @@ INLINE int send_behind_gateway(struct __sk_buff *skb, const struct network *net,
 	return set_destination(skb, p, net->node, p->transport.destination) ? TC_ACT_SHOT : TC_ACT_OK;
 }
 
+INLINE int is_same_network6(const __be32 *address, const __be32 *other)
+{
+	return address[0] == other[0] && address[1] == other[1];
+}
+
+/* Whether a container may send an IPv6 packet. It is only for the way out, so no policy has to know about it. */
+INLINE int may_send_ipv6(struct __sk_buff *skb)
+{
+	const __be32 containers[2] = { htonl(IPV6_PREFIX_0), htonl(IPV6_PREFIX_1) };
+	struct {
+		__be32 from[4], to[4];
+	} ends;
+	if (bpf_skb_load_bytes(skb, ETHERNET_BYTES + IPV6_SOURCE, &ends, sizeof(ends)))
+		return 0;
+	if (!is_same_network6(ends.from, containers) || ends.from[2] || interface_of(ends.from[3]) != skb->ifindex)
+		return 0;
+	__u32 *own = bpf_map_lookup_elem(&permissions, &ends.from[3]);
+	if (!own || !(*own & HAS_IPV6) || (!(*own & MAY_ASK_METADATA) && bpf_map_lookup_elem(&metadata, ends.to)))
+		return 0;
+
+	/* Loopback, mapped, link-local and multicast addresses, and those at which other containers listen. */
+	if (!ends.to[0] || ntohl(ends.to[0]) >> 24 >= 0xfe || is_same_network6(ends.to, containers))
+		return 0;
+	__u32 only = 0;
+	struct node *here = bpf_map_lookup_elem(&node, &only);
+	return here && !is_same_network6(ends.to, here->net) && !is_same_network6(ends.to, here->v6);
+}
+
 SEC("classifier")
 int from_container(struct __sk_buff *skb)
 {
+	if (skb->protocol == htons(ETH_P_IPV6))
+		return may_send_ipv6(skb) ? TC_ACT_OK : TC_ACT_SHOT;
+
 	struct network *net = the_network();
 	struct packet p = {};
 	/* Only the ingress may send an option. */
@@ -232,6 +267,9 @@ int from_container(struct __sk_buff *skb)
 SEC("classifier")
 int to_container(struct __sk_buff *skb)
 {
+	if (skb->protocol == htons(ETH_P_IPV6))
+		return !skb->ingress_ifindex || skb->mark == REPLY_MARK ? TC_ACT_OK : TC_ACT_SHOT;
+
 	struct network *net = the_network();
 	struct packet p = {};
 	if (!net || parse(skb, ETHERNET_BYTES, &p))

@@ -7,6 +7,23 @@
 
 #include "bpf.h"
 
+/* What is so for all containers. */
+struct node {
+	__u64 parent; /* id of the cgroup of all containers; 0: nothing is known yet */
+	__be32 v4[4]; /* where mapped ports are reached, as ::ffff:a.b.c.d */
+	__be32 v6[4]; /* and for sockets that speak IPv6 alone; all 0: there is none */
+	__be32 net[2]; /* what all private IPv6 addresses begin with */
+	__u16 first, last; /* the pool of mapped ports */
+	__u16 own[6]; /* Mill's own ports; 0: none */
+};
+
+struct {
+	__uint(type, BPF_MAP_TYPE_ARRAY);
+	__uint(max_entries, 1);
+	__type(key, __u32);
+	__type(value, struct node);
+} node SEC(".maps");
+
 /* An address, as a key. */
 struct address {
 	__be32 at[4];

@@ -44,7 +44,7 @@ use crate::node_directory::NodeDirectoryError;
 pub use fake::FakeMesh;
 pub use kernel::KernelMesh;
 pub use keys::{MeshKey, MeshKeys};
-pub(crate) use routes::{claim, routes_of};
+pub(crate) use routes::{MTU_V6_MIN, claim, routes_of};
 pub use tunnel::TunnelMesh;
 
 mod difference;

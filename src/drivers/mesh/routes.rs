@@ -36,7 +36,7 @@ const LINK: u8 = 253;
 const TO_NODE: u8 = 110;
 
 /// Every link that carries IPv6 takes packets of this size (RFC 8200 §5), and the kernel refuses a smaller limit.
-const MTU_V6_MIN: u16 = 1280;
+pub(crate) const MTU_V6_MIN: u16 = 1280;
 
 /// A route to other machines: no broadcast, no address of this one's own.
 const UNICAST: u8 = 1;

@@ -26,6 +26,7 @@ fn table() -> NetworkTable {
         subnet: "172.16.0.0/22".parse().unwrap(),
         overlay: Overlay::Vxlan(BTreeMap::new()),
         claimed: ["172.16.0.0/22".parse().unwrap()].into(),
+        allows_ipv6: true,
         name_service: None,
         name_server_port: None,
         node_ports: [].into(),

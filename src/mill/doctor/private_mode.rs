@@ -1,7 +1,5 @@
 //! Checks whether containers can run in private mode.
 
-use std::net::UdpSocket;
-
 use mill_api::doctor::{Check, Finding};
 
 use super::findings::version_in;
@@ -16,16 +14,10 @@ const USE_MAPPED_MODE: &str = "write `x-mill: {network: mapped}` in Compose file
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct PrivateMode {
     pub(super) has_nft: bool,
-    pub(super) has_only_ipv6: bool,
 }
 
 pub(super) async fn look() -> PrivateMode {
-    // These addresses are reserved for documentation. Connecting a UDP socket only looks up the route.
-    let has_route = |own, other| UdpSocket::bind(own).and_then(|socket| socket.connect(other)).is_ok();
-    PrivateMode {
-        has_nft: said_by("nft", &["--version"]).await.is_some(),
-        has_only_ipv6: !has_route("0.0.0.0:0", "198.51.100.1:9") && has_route("[::]:0", "[2001:db8::1]:9"),
-    }
+    PrivateMode { has_nft: said_by("nft", &["--version"]).await.is_some() }
 }
 
 pub(super) fn judge(host: &Host) -> Finding {
@@ -38,8 +30,6 @@ pub(super) fn judge(host: &Host) -> Finding {
         warn("it needs the BPF programs of mapped ports", "fix that check")
     } else if !host.private_mode.has_nft {
         warn("`nft` isn't installed", "`apt-get install nftables`")
-    } else if host.private_mode.has_only_ipv6 {
-        warn("containers have only IPv4, and this machine has no IPv4 route to the internet", "add one")
     } else {
         Finding::ok(Check::PrivateMode, "available")
     }
@@ -52,13 +42,10 @@ mod tests {
 
     #[test]
     fn each_missing_part_is_named() {
-        let with =
-            |has_nft, has_only_ipv6| Host { private_mode: PrivateMode { has_nft, has_only_ipv6 }, ..well() };
         for (host, wanted) in [
             (well(), "available"),
             (Host { kernel: "5.10.0-28-amd64".into(), ..well() }, "too old"),
-            (with(false, false), "`nft`"),
-            (with(true, true), "no IPv4 route"),
+            (Host { private_mode: PrivateMode { has_nft: false }, ..well() }, "`nft`"),
         ] {
             assert!(judge(&host).what.contains(wanted), "{wanted}");
         }

@@ -12,10 +12,14 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use super::error::{NetworkError, at, refused};
 use super::links;
 use crate::datapath::netns;
+use crate::host::Uplink;
 
 /// Bits of the map `permissions` in `network.bpf.c`.
 const MAY_LEAVE_CLUSTER: u32 = 1;
 const MAY_ASK_METADATA: u32 = 2;
+const HAS_IPV6: u32 = 4;
+/// Only the daemon reads this one.
+const MANAGES_NETWORK: u32 = 8;
 
 /// The connection of a container in private mode.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,6 +28,10 @@ pub struct Attachment {
     pub(super) mtu: Option<u32>,
     is_internal: bool,
     has_metadata: bool,
+    /// True if it has `NET_ADMIN`.
+    manages_network: bool,
+    /// The choice that its sysctls make.
+    ipv6: Option<bool>,
     /// The kernel parameters of `eth0`, which doesn't exist yet when runc sets the others.
     sysctls: BTreeMap<String, String>,
 }
@@ -44,8 +52,15 @@ impl Attachment {
     pub fn new(address: Ipv4Addr, options: &ContainerOptions) -> Self {
         let mut sysctls = options.sysctls.clone();
         sysctls.retain(|name, _| Self::is_own_sysctl(name));
+        let disables_ipv6 =
+            |scope| Some(options.sysctls.get(&format!("net.ipv6.conf.{scope}.disable_ipv6"))? != "0");
+        // Files of VPN clients set `all` to 0 for the sake of their tunnel.
+        let is_off = ["all", "default"].into_iter().any(|scope| disables_ipv6(scope) == Some(true));
+        let ipv6 = disables_ipv6(links::INSIDE).map(|disables| !disables).or(is_off.then_some(false));
         Self {
             address,
+            ipv6,
+            manages_network: options.adds_capability("NET_ADMIN"),
             mtu: options.network.mtu,
             is_internal: options.network.is_internal(),
             has_metadata: options.metadata,
@@ -58,14 +73,25 @@ impl Attachment {
         name.starts_with("net.") && name.split('.').any(|part| part == links::INSIDE)
     }
 
-    pub(super) const fn permissions(&self) -> u32 {
-        (if self.is_internal { 0 } else { MAY_LEAVE_CLUSTER })
-            | (if self.has_metadata { MAY_ASK_METADATA } else { 0 })
+    /// Returns true if the container is to have IPv6, in a cluster that allows it.
+    pub(super) fn wants_ipv6(&self) -> bool {
+        // A VPN client that covers only IPv4 would leak through it.
+        !self.is_internal && self.ipv6.unwrap_or_else(|| !self.manages_network && Uplink::v6().is_some())
+    }
+
+    pub(super) fn permissions(&self, has_ipv6: bool) -> u32 {
+        let bits = [
+            (MAY_LEAVE_CLUSTER, !self.is_internal),
+            (MAY_ASK_METADATA, self.has_metadata),
+            (HAS_IPV6, has_ipv6),
+            (MANAGES_NETWORK, self.manages_network),
+        ];
+        bits.into_iter().filter_map(|(bit, is_set)| is_set.then_some(bit)).sum()
     }
 
     /// Sets up `eth0` in this thread's namespace, and returns the namespace's cookie.
     pub(super) fn configure(&self, address: Ipv4Net, gateway: Ipv4Addr) -> Result<u64, NetworkError> {
-        links::disable_ipv6(links::INSIDE);
+        links::set_ipv6(links::INSIDE, false);
         for (name, value) in &self.sysctls {
             let path = format!("/proc/sys/{}", name.replace('.', "/"));
             fs::write(&path, value).map_err(at(path))?;
@@ -78,6 +104,10 @@ impl Attachment {
 impl AttachedContainer {
     pub(super) const fn may_leave_cluster(&self) -> bool {
         self.permissions & MAY_LEAVE_CLUSTER != 0
+    }
+
+    pub(super) const fn has_ipv6(&self) -> bool {
+        self.permissions & HAS_IPV6 != 0
     }
 
     /// Later versions read this text from running containers. They may append words.

@@ -4,12 +4,12 @@
 //! No interface uses ARP. A frame is then addressed to its sender's own MAC address, which the other end of a veth pair has too.
 
 use std::fs::{self, File};
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::{AsRawFd as _, BorrowedFd};
 
-use mill_model::Ipv4Net;
 use mill_model::container_network::VXLAN_PORT;
-use netlink_packet_route::address::{AddressAttribute, AddressMessage};
+use mill_model::{IpNet, Ipv4Net};
+use netlink_packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage};
 use netlink_packet_route::link::{
     InfoData, InfoKind, InfoVeth, InfoVxlan, LinkAttribute, LinkFlags, LinkInfo, LinkMessage,
 };
@@ -40,6 +40,12 @@ const ROUTE_PROTOCOL: RouteProtocol = RouteProtocol::Other(109);
 const FILTER_PRIORITY: u32 = 109;
 const ALL_PROTOCOLS: u16 = 3;
 
+/// The /96 in which containers have their IPv6 addresses, as in `network.bpf.c`. Its packets are masqueraded.
+pub(super) const IPV6_PREFIX: Ipv6Addr = Ipv6Addr::new(0xfd6d, 0x696c, 0x6c00, 0, 0, 0, 0, 0);
+
+/// Any link-local address will do, because no interface asks for its neighbours.
+const IPV6_GATEWAY: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1);
+
 pub(super) fn veth_name(address: Ipv4Addr) -> String {
     format!("{VETH_PREFIX}{:08x}", address.to_bits())
 }
@@ -68,7 +74,7 @@ pub(super) fn raise_veth(
     container: Ipv4Addr,
 ) -> Result<(), Errno> {
     raise(index, Some(alias))?;
-    add_address(index, gateway, container.into())
+    add_address(index, gateway, Ipv4Net::from(container))
 }
 
 /// Switches on a container's end of its pair. The thread must be in its namespace.
@@ -80,6 +86,21 @@ pub(super) fn raise_inside(address: Ipv4Net, gateway: Ipv4Addr) -> Result<(), Er
     default.attributes =
         vec![RouteAttribute::Gateway(RouteAddress::Inet(gateway)), RouteAttribute::Oif(index)];
     send(Message::NewRoute(default), CREATE)
+}
+
+/// Gives a container its IPv6 address and default route. The thread must be in its namespace.
+pub(super) fn add_ipv6_inside(container: Ipv4Addr) -> Result<(), Errno> {
+    let index = index_of(INSIDE).ok_or(Errno::NODEV)?;
+    set_ipv6(INSIDE, true);
+    let address = IpAddr::V6(ipv6_of(container));
+    add_address(index, address, address)?;
+    add_ipv6_route(index, 0, RouteAttribute::Gateway(RouteAddress::Inet6(IPV6_GATEWAY)))
+}
+
+/// Lets the node's end of a pair carry IPv6.
+pub(super) fn add_ipv6_outside(index: u32, container: Ipv4Addr) -> Result<(), Errno> {
+    set_ipv6(&veth_name(container), true);
+    add_ipv6_route(index, 128, RouteAttribute::Destination(RouteAddress::Inet6(ipv6_of(container))))
 }
 
 /// Creates the VXLAN interface, whose tunnel for each packet `network.bpf.c` chooses.
@@ -153,9 +174,10 @@ pub(super) fn set_filter(
     send(Message::NewTrafficFilter(filter), REPLACE)
 }
 
-/// A link-local address would make programs try IPv6 first. A kernel without IPv6 has no such setting.
-pub(super) fn disable_ipv6(name: &str) {
-    let _ = fs::write(format!("/proc/sys/net/ipv6/conf/{name}/disable_ipv6"), "1");
+/// Without a route, a link-local address would still make programs try IPv6 first. A kernel without IPv6 has no such setting.
+pub(super) fn set_ipv6(name: &str, is_enabled: bool) {
+    let _ =
+        fs::write(format!("/proc/sys/net/ipv6/conf/{name}/disable_ipv6"), if is_enabled { "0" } else { "1" });
 }
 
 fn link_without_arp(name: &str, mac: Vec<u8>, mtu: u16) -> LinkMessage {
@@ -176,7 +198,7 @@ fn link_without_arp(name: &str, mac: Vec<u8>, mtu: u16) -> LinkMessage {
 fn add_link(mut link: LinkMessage, name: &str, kind: InfoKind, data: InfoData) -> Result<u32, Errno> {
     link.attributes.push(LinkAttribute::LinkInfo(vec![LinkInfo::Kind(kind), LinkInfo::Data(data)]));
     send(Message::NewLink(link), CREATE)?;
-    disable_ipv6(name);
+    set_ipv6(name, false);
     index_of(name).ok_or(Errno::NODEV)
 }
 
@@ -190,14 +212,28 @@ fn raise(index: u32, alias: Option<&str>) -> Result<(), Errno> {
 }
 
 /// Gives an interface the address `own`, and a route to `reached`.
-fn add_address(index: u32, own: Ipv4Addr, reached: Ipv4Net) -> Result<(), Errno> {
+fn add_address(index: u32, own: impl Into<IpAddr>, reached: impl Into<IpNet>) -> Result<(), Errno> {
+    let reached: IpNet = reached.into();
     let mut address = AddressMessage::default();
-    address.header.family = AddressFamily::Inet;
+    address.header.family = if reached.addr().is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
+    address.header.flags =
+        if reached.addr().is_ipv4() { AddressHeaderFlags::empty() } else { AddressHeaderFlags::Nodad };
     address.header.prefix_len = reached.prefix_len();
     address.header.index = index;
-    address.attributes =
-        vec![AddressAttribute::Local(own.into()), AddressAttribute::Address(reached.addr().into())];
+    address.attributes = vec![AddressAttribute::Local(own.into()), AddressAttribute::Address(reached.addr())];
     send(Message::NewAddress(address), CREATE)
+}
+
+fn ipv6_of(container: Ipv4Addr) -> Ipv6Addr {
+    Ipv6Addr::from_bits(IPV6_PREFIX.to_bits() | u128::from(container.to_bits()))
+}
+
+fn add_ipv6_route(index: u32, prefix: u8, target: RouteAttribute) -> Result<(), Errno> {
+    let mut route = route(RouteType::Unicast);
+    route.header.address_family = AddressFamily::Inet6;
+    route.header.destination_prefix_length = prefix;
+    route.attributes = vec![target, RouteAttribute::Oif(index)];
+    send(Message::NewRoute(route), CREATE)
 }
 
 fn route(kind: RouteType) -> RouteMessage {

@@ -67,6 +67,8 @@ pub(super) struct NodeNetwork {
     is_current: bool,
     /// True once a container has been seen. The firewall of a node without any stays as it is.
     is_used: bool,
+    /// The same for a container with IPv6.
+    uses_ipv6: bool,
 }
 
 impl NodeNetwork {
@@ -81,6 +83,7 @@ impl NodeNetwork {
             filtered: BTreeSet::new(),
             is_current: false,
             is_used: false,
+            uses_ipv6: false,
         }
     }
 
@@ -123,6 +126,7 @@ impl NodeNetwork {
 
         let containers = self.containers(&all);
         self.is_used |= !containers.is_empty();
+        self.uses_ipv6 |= containers.values().any(AttachedContainer::has_ipv6);
         for (index, container) in &containers {
             let result = self.connect(*index, container);
             // The container may have ended since the interfaces were listed.
@@ -152,12 +156,13 @@ impl NodeNetwork {
         let own_gateway = gateway(table.subnet);
         let with_prefix = Ipv4Net::new_assert(address, table.range.prefix_len());
         let mtu = container_mtu(&table.overlay, attachment.mtu);
+        let has_ipv6 = table.allows_ipv6 && mtu >= crate::mesh::MTU_V6_MIN && attachment.wants_ipv6();
 
         let namespace = namespace_of(pid)?;
         let index = links::add_veth(address, mtu, &namespace).map_err(refused("create a veth pair"))?;
         let cookie = in_namespace(&namespace, || attachment.configure(with_prefix, own_gateway))?;
         let container =
-            AttachedContainer { name, address, pid, cookie, permissions: attachment.permissions() };
+            AttachedContainer { name, address, pid, cookie, permissions: attachment.permissions(has_ipv6) };
         self.connect(index, &container)?;
         if self.wanted.as_ref().is_some_and(|(_, node)| node.is_loopback()) {
             // The filters are attached, and let only the name server and mapped ports be reached there.
@@ -167,6 +172,12 @@ impl NodeNetwork {
         links::raise_veth(index, &container.alias(&self.owner), own_gateway, address)
             .map_err(refused("set up a veth pair"))?;
         self.is_used = true;
+        if has_ipv6 {
+            let failed = || refused("give a container IPv6");
+            links::add_ipv6_outside(index, address).map_err(failed())?;
+            in_namespace(&namespace, || links::add_ipv6_inside(address).map_err(failed()))?;
+            self.uses_ipv6 = true;
+        }
         Ok(())
     }
 
@@ -174,7 +185,7 @@ impl NodeNetwork {
     pub(super) fn firewall(&self) -> Option<FirewallSpec> {
         let (table, node) = self.wanted.as_ref().filter(|_| self.is_used)?;
         let name_server = SocketAddrV4::new(*node, table.name_server_port.unwrap_or(dns::PORT));
-        Some(FirewallSpec { range: table.range, subnet: table.subnet, name_server })
+        Some(FirewallSpec { range: table.range, subnet: table.subnet, name_server, has_ipv6: self.uses_ipv6 })
     }
 
     /// Closes the containers' TCP connections to these peers, and counts them.
@@ -242,6 +253,7 @@ impl NodeNetwork {
     pub(super) fn clean(&mut self) -> Result<(), DatapathError> {
         self.wanted = None;
         self.is_used = false;
+        self.uses_ipv6 = false;
         if !programs::has_maps(&self.pins) {
             return Ok(());
         }

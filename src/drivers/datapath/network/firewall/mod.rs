@@ -7,6 +7,7 @@
 
 mod firewalld;
 mod forwarding;
+mod forwarding6;
 mod guard;
 mod iptables;
 mod nftables;
@@ -20,6 +21,7 @@ use mill_model::Ipv4Net;
 use tracing::info;
 
 use self::firewalld::Firewalld;
+use self::forwarding6::Ipv6Forwarding;
 pub use self::guard::TableGuard;
 use super::VETH_PREFIX;
 use super::error::{NetworkError, at};
@@ -33,6 +35,7 @@ pub(in crate::datapath) struct FirewallSpec {
     pub(super) subnet: Ipv4Net,
     /// Its address is also that of the node's mapped ports.
     pub(super) name_server: SocketAddrV4,
+    pub(super) has_ipv6: bool,
 }
 
 #[derive(Debug)]
@@ -43,6 +46,7 @@ pub(in crate::datapath) struct Firewall {
     script: PathBuf,
     applied: Option<AppliedRules>,
     firewalld: Firewalld,
+    ipv6: Ipv6Forwarding,
 }
 
 #[derive(Debug)]
@@ -61,6 +65,7 @@ impl Firewall {
             script: state.join(SCRIPT),
             applied: None,
             firewalld: Firewalld::default(),
+            ipv6: Ipv6Forwarding(state.join("forwarding6")),
         }
     }
 
@@ -71,7 +76,10 @@ impl Firewall {
         must_check: bool,
     ) -> Result<(), NetworkError> {
         let forwarding = forwarding::plan(&self.record)?;
-        let script = nftables::script(spec, &forwarding);
+        let mut script = nftables::ipv4_script(spec, &forwarding);
+        if spec.has_ipv6 || self.ipv6.is_own() {
+            script.push_str(&nftables::ipv6_script(&forwarding, self.ipv6.needs_guard()));
+        }
         let known = self.applied.take().filter(|applied| applied.script == script && applied.spec == *spec);
         let applied = match known {
             Some(applied) if !must_check => applied,
@@ -88,6 +96,9 @@ impl Firewall {
             }
         };
         self.applied = Some(applied);
+        if spec.has_ipv6 {
+            self.ipv6.enable()?;
+        }
         forwarding.enable()
     }
 
@@ -101,6 +112,7 @@ impl Firewall {
         }
         self.applied = None;
         forwarding::disable(&self.record)?;
+        self.ipv6.disable()?;
         files::unless_gone(std::fs::remove_file(&self.script)).map_err(at(&self.script))?;
         nftables::remove()?;
         iptables::remove()?;

@@ -1,20 +1,37 @@
 //! Writes Mill's nftables table, which masquerades the containers' packets and admits the replies.
 
 use std::collections::BTreeSet;
+use std::fmt::Display;
 
 use super::forwarding::ForwardingPlan;
 use super::{FirewallSpec, NetworkError, VETH_PREFIX, run};
-
-/// Declaring the table first lets the deletion succeed if there is none. A script is one transaction.
-const REMOVE: &str = "table ip mill\ndelete table ip mill\n";
+use crate::datapath::network::links::IPV6_PREFIX;
 
 /// `network.bpf.c` lets only routed packets with this mark into a container.
 const REPLY_MARK: u32 = 0x6d69_6c6c;
 
-/// Returns the script for the whole table. Nothing but replies is forwarded from the `guarded` interfaces.
-pub(super) fn script(spec: &FirewallSpec, plan: &ForwardingPlan) -> String {
-    let FirewallSpec { range, subnet, .. } = spec;
-    let guard = rule_for("iifname", &plan.guarded, "ct state != { established, related } drop");
+const ONLY_REPLIES: &str = "ct state != { established, related } drop";
+
+/// Returns the script for the IPv4 table. Nothing but replies is forwarded from the `guarded` interfaces.
+pub(super) fn ipv4_script(spec: &FirewallSpec, plan: &ForwardingPlan) -> String {
+    let guard = rule_for("iifname", &plan.guarded, ONLY_REPLIES);
+    table("ip", &spec.range, &spec.subnet, plan, &guard)
+}
+
+/// Returns the script for the IPv6 table. IPv6 forwarding is on for all interfaces or for none.
+pub(super) fn ipv6_script(plan: &ForwardingPlan, is_guarded: bool) -> String {
+    let range = format!("{IPV6_PREFIX}/96");
+    table("ip6", &range, &range, plan, if is_guarded { ONLY_REPLIES } else { "" })
+}
+
+fn table(
+    family: &str,
+    range: &impl Display,
+    subnet: &impl Display,
+    plan: &ForwardingPlan,
+    guard: &str,
+) -> String {
+    let removal = removal(family);
     // As from another Docker network, only published ports are reached.
     let docker = rule_for(
         "oifname",
@@ -22,7 +39,7 @@ pub(super) fn script(spec: &FirewallSpec, plan: &ForwardingPlan) -> String {
         &format!(r#"iifname "{VETH_PREFIX}*" ct state new ct status & dnat == 0 drop"#),
     );
     format!(
-        r#"{REMOVE}table ip mill {{
+        r#"{removal}table {family} mill {{
     chain forward {{
         type filter hook forward priority filter - 10; policy accept;
         # A route may be narrower than the container's interface, as that of a VPN is.
@@ -35,7 +52,7 @@ pub(super) fn script(spec: &FirewallSpec, plan: &ForwardingPlan) -> String {
         iifname "{VETH_PREFIX}*" ct state new tcp flags & (syn | ack) != syn drop
         {docker}
         iifname "{VETH_PREFIX}*" accept
-        ip daddr {range} oifname "mill*" iifname != "docker*" iifname != "br-*" drop
+        {family} daddr {range} oifname "mill*" iifname != "docker*" iifname != "br-*" drop
         # With br_netfilter, frames that a bridge switches pass this hook too.
         meta iifkind "bridge" meta oifkind "bridge" accept
         {guard}
@@ -47,7 +64,7 @@ pub(super) fn script(spec: &FirewallSpec, plan: &ForwardingPlan) -> String {
     }}
     chain postrouting {{
         type nat hook postrouting priority 100; policy accept;
-        ip saddr {subnet} oifname != "mill*" oifname != "lo" masquerade
+        {family} saddr {subnet} oifname != "mill*" oifname != "lo" masquerade
     }}
 }}
 "#
@@ -60,11 +77,17 @@ pub(super) fn apply(script: &str) -> Result<(), NetworkError> {
 
 /// Returns `None` if there is no table.
 pub(super) fn list() -> Option<String> {
-    run("nft", &["list", "table", "ip", "mill"], "").ok().flatten()
+    let of = |family| run("nft", &["list", "table", family, "mill"], "").ok().flatten();
+    Some(of("ip")? + &of("ip6").unwrap_or_default())
 }
 
 pub(super) fn remove() -> Result<(), NetworkError> {
-    run("nft", &["-f", "-"], REMOVE).map(drop)
+    run("nft", &["-f", "-"], &["ip", "ip6"].map(removal).concat()).map(drop)
+}
+
+/// Declaring the table first lets the deletion succeed if there is none. A script is one transaction.
+fn removal(family: &str) -> String {
+    format!("table {family} mill\ndelete table {family} mill\n")
 }
 
 /// Returns a rule for a set of interfaces, or none for an empty set, which nft refuses.
