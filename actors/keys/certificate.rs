@@ -88,7 +88,12 @@ pub(super) fn show<O: NodeDrivers>(node: &MemberContext<O>, keys: &Keys) {
         let why = std::error::Error::source(&error).map(ToString::to_string);
         error!(%error, why, "other nodes won't believe this one");
     }
-    let (name, listen) = (node.identity.name.clone(), node.settings.listen);
+    let name = node.identity.name.clone();
+    let mut listen = node.settings.listen;
+    // Only such a node opens its API to IPv6, which the firewalls of many others don't cover.
+    if node.identity.advertise.is_ipv6() && listen.ip().is_unspecified() {
+        listen.set_ip(std::net::Ipv6Addr::UNSPECIFIED.into());
+    }
     let member = Member { name, listen, certificate_chain, private_key: keys.key.clone() };
     node.channels.member.send_replace(Some(Arc::new(member)));
 }

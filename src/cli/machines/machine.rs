@@ -1,6 +1,6 @@
 //! A machine on which scripts and `mill` run as root over SSH.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv6Addr};
 
 use mill_api::nodes::Node;
 use mill_api::status::Status;
@@ -32,7 +32,7 @@ pub(super) struct Machine {
     session: Session,
     pub(super) facts: Facts,
     /// Its own address on the SSH connection, if other nodes could use that.
-    pub(super) address: Option<Ipv4Addr>,
+    pub(super) address: Option<IpAddr>,
 }
 
 /// The output of `mill version --json`.
@@ -59,7 +59,12 @@ impl Machine {
         }
         let output = machine.run("log in", FIRST_SCRIPT, &[], Input::Nothing).await?;
         let (address, rights) = output.split_once('\n').unwrap_or_default();
-        machine.address = address.parse().ok().filter(|address: &Ipv4Addr| !address.is_loopback());
+        // `ssh` prefers IPv6 for a host name, but other nodes may have only IPv4.
+        let is_ipv6_meant = destination.host().parse::<Ipv6Addr>().is_ok();
+        machine.address = address
+            .parse()
+            .ok()
+            .filter(|address: &IpAddr| !address.is_loopback() && (address.is_ipv4() || is_ipv6_meant));
         machine.session.elevation = match rights.trim() {
             "root" => Elevation::None,
             "sudo" => Elevation::Sudo,

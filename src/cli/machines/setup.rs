@@ -205,8 +205,7 @@ impl Candidate {
             None => free_name(&self.machine.versions().await?.server.node, taken),
         };
         // The default route may use an address that all machines share, as behind a hypervisor's NAT.
-        let of_ssh =
-            self.machine.address.filter(|_| !self.machine.facts.has_advertise_setting()).map(IpAddr::V4);
+        let of_ssh = self.machine.address.filter(|_| !self.machine.facts.has_advertise_setting());
         let advertise = identity.advertise.or(of_ssh).map(|address| format!("--advertise={address}"));
         Ok([format!("--name={name}")].into_iter().chain(advertise).collect())
     }

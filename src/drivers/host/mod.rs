@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 
 pub use mill_local::host::{Disk, disk, forbid_core_dumps, has_address, is_root};
@@ -93,17 +93,9 @@ pub fn writable(path: &Path) -> io::Result<()> {
     Ok(rustix::fs::access(path, rustix::fs::Access::WRITE_OK)?)
 }
 
-/// The address that packets to the outside would come from; the loopback address without a default route.
+/// Returns the source address of packets to the outside, preferably in IPv4. Without a default route it is the loopback address.
 pub fn default_address() -> IpAddr {
-    let loopback = IpAddr::V4(Ipv4Addr::LOCALHOST);
-    // Connecting a UDP socket sends nothing: it only asks the routing table. The address is from the range
-    // for documentation (RFC 5737).
-    let probe = || {
-        let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
-        socket.connect((Ipv4Addr::new(192, 0, 2, 1), 9))?;
-        socket.local_addr()
-    };
-    probe().as_ref().map_or(loopback, SocketAddr::ip)
+    Uplink::v4().or_else(Uplink::v6).map_or(Ipv4Addr::LOCALHOST.into(), |uplink| uplink.address)
 }
 
 #[cfg(test)]
