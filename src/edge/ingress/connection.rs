@@ -18,7 +18,7 @@ use tracing::{debug, warn};
 use super::origin::Origin;
 use super::places::Use;
 use super::proxy::Proxy;
-use super::visitor::{Visitor, VisitorStream};
+use super::visitor::{Ends, Visitor, VisitorStream};
 use super::workers::{Listening, Task, Worker};
 use super::{Scheme, passthrough};
 
@@ -130,7 +130,7 @@ impl Serving {
         };
         if let Ok(stream) = stream.into_std() {
             // The thread runs as long as there is a sender.
-            let _ = tasks.send(Task::Serve(Incoming { stream, visitor, seat }));
+            let _ = tasks.send(Task::Serve(Box::new(Incoming { stream, visitor, seat })));
         }
     }
 
@@ -145,7 +145,9 @@ impl Serving {
 
     /// Speaks with a visitor until the connection ends.
     async fn greet(&self, mut stream: TcpStream, visitor: Visitor) {
-        let Some(visitor) = self.identify(&mut stream, visitor).await.map(Arc::new) else { return };
+        let Some(mut visitor) = self.identify(&mut stream, visitor).await else { return };
+        visitor.ends = stream.local_addr().and_then(|own| Ok(Ends { own, peer: stream.peer_addr()? })).ok();
+        let visitor = Arc::new(visitor);
         // Boxed, since every connection's task would be as large otherwise.
         if let Some(port) = Box::pin(passthrough::claim(&self.worker, &stream, visitor.scheme)).await {
             return Box::pin(passthrough::relay(&self.worker, port, stream, &visitor)).await;

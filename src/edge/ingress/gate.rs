@@ -12,6 +12,7 @@ use pingora_http::RequestHeader;
 
 use super::answers::{Answer, Refusal};
 use super::origin::Origin;
+use super::shared_port::PortRequest;
 use super::site::Site;
 use super::visit::Visit;
 use super::visitor::Visitor;
@@ -29,6 +30,11 @@ pub(super) fn admit(
     visit: &mut Visit,
 ) -> Result<(), Answer> {
     let site = worker.site.load();
+    visit.port = PortRequest::of(worker, request, visitor);
+    if visit.port.is_some() {
+        return Ok(());
+    }
+
     let name = headers::host(request);
     let Some((_, host)) = site.table.host(name.as_deref().unwrap_or_default()) else {
         return Err(if name.is_some() { Refusal::NoRoute } else { Refusal::NoHost }.into());

@@ -28,6 +28,7 @@ mod rates;
 mod replicas;
 mod request_line;
 mod rules;
+mod shared_port;
 mod site;
 mod sockets;
 mod tcp;

@@ -2,10 +2,12 @@
 //!
 //! # Why
 //! Many applications bring their own proxy, with their own certificates. The bytes are only peeked at, so TLS and ACME challenges reach
-//! it unchanged. The first request decides for the whole connection.
+//! it unchanged. While there are routes, plain HTTP is routed for each request instead (`shared_port.rs`), because a load
+//! balancer sends all hosts over one connection.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use http::uri::Authority;
 use mill_model::ingress::{IngressPort, IngressTable};
@@ -15,12 +17,15 @@ use rustls::server::Acceptor;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
-use super::visitor::Visitor;
+use super::visitor::{Ends, Visitor};
 use super::workers::Worker;
 use super::{Scheme, tcp};
 
 /// Headers in which the host is looked for. Clients send it first (RFC 9110 §7.2).
 const HEADERS_MAX: usize = 128;
+
+/// Interval at which a relayed connection checks for a cluster's first route. A deploy takes longer than that.
+const FIRST_ROUTE_POLL: Duration = Duration::from_secs(1);
 
 /// The result of reading a connection's first bytes.
 #[derive(Debug, PartialEq, Eq)]
@@ -35,28 +40,53 @@ enum Greeting {
 pub(super) async fn claim(worker: &Worker, stream: &TcpStream, scheme: Scheme) -> Option<Arc<IngressPort>> {
     let table = Arc::clone(&worker.site.load().table);
     let port = Arc::clone(table.ports.get(&scheme.node_port())?);
-    if table.hosts.keys().all(|host| host == ANY_HOST) {
+    if !has_named_routes(&table) {
         return Some(port);
     }
-    let host =
-        timeout(worker.timings.api_head_deadline, host_of(worker, stream, scheme)).await.ok().flatten();
-    (!host.is_some_and(|host| has_route(&table, &host))).then_some(port)
+
+    let host = timeout(worker.timings.api_head_deadline, host_of(worker, stream, scheme)).await;
+    let is_for_proxy = match scheme {
+        // A balancer may open a connection long before its first request.
+        Scheme::Http => !matches!(host, Ok(None)),
+        Scheme::Https => host.ok().flatten().is_some_and(|host| has_route(&table, &host)),
+    };
+    (!is_for_proxy).then_some(port)
 }
 
 pub(super) async fn relay(worker: &Worker, port: Arc<IngressPort>, stream: TcpStream, visitor: &Visitor) {
-    let Ok(peer) = stream.peer_addr() else { return };
+    let Some(client) = admitted_client(&port, visitor) else { return };
+    let is_outdated = || has_named_routes(&worker.site.load().table);
+    let ends_with_first_route = visitor.scheme == Scheme::Http && !is_outdated();
+    // Later requests on this connection could be for that route.
+    let first_route = async {
+        while !is_outdated() {
+            sleep(FIRST_ROUTE_POLL).await;
+        }
+    };
+    tokio::select! {
+        () = tcp::relay(worker, port, stream, client) => {}
+        () = first_route, if ends_with_first_route => {}
+    }
+}
+
+/// Returns the client as the replica is to see it. `None`: the port isn't published to it.
+pub(super) fn admitted_client(port: &IngressPort, visitor: &Visitor) -> Option<SocketAddr> {
+    let Ends { own, peer } = visitor.ends?;
     let address = visitor.origin.address;
     // The socket is the routes' too, so it is open on all addresses.
     let is_local = peer.ip().to_canonical().is_loopback();
     let only = &port.published.addresses;
-    let is_open =
-        only.is_empty() || stream.local_addr().is_ok_and(|own| only.contains(&own.ip().to_canonical()));
-    if admits(&port.published.allow_networks, address) && is_open && (is_local || !port.published.loopback) {
-        tcp::relay(worker, port, stream, SocketAddr::new(address, peer.port())).await;
-    }
+    let is_open = only.is_empty() || only.contains(&own.ip().to_canonical());
+    let is_admitted =
+        admits(&port.published.allow_networks, address) && is_open && (is_local || !port.published.loopback);
+    is_admitted.then_some(SocketAddr::new(address, peer.port()))
 }
 
-fn has_route(table: &IngressTable, host: &str) -> bool {
+fn has_named_routes(table: &IngressTable) -> bool {
+    table.hosts.keys().any(|host| host != ANY_HOST)
+}
+
+pub(super) fn has_route(table: &IngressTable, host: &str) -> bool {
     table.host(host).is_some_and(|(name, _)| name != ANY_HOST)
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
-use http::header::{CONTENT_LENGTH, TRANSFER_ENCODING};
+use http::header::{CONTENT_LENGTH, EXPECT, TRANSFER_ENCODING};
 use http::{Method, StatusCode, Version};
 use mill_model::limits::{INGRESS_STREAMS_PER_CONNECTION_MAX, SEEN_CHARS_MAX};
 use mill_model::text::cut;
@@ -55,6 +55,16 @@ impl Proxy {
             // No pings: gRPC's servers end connections that have many without data between them.
         }
         peer
+    }
+
+    /// Chooses a replica of the service that publishes port 80.
+    async fn port_peer(&self, visit: &mut Visit) -> Option<Box<HttpPeer>> {
+        let request = visit.port.as_mut()?;
+        let replica = request.next_replica(&self.0, &mut visit.attempts).await?;
+        let mut peer = self.peer(replica.address, false, None);
+        request.dedicate(&mut peer, &self.0, &replica);
+        visit.lease = Some(Lease::new(replica));
+        Some(Box::new(peer))
     }
 
     /// Waits until the service of a request has a replica to try.
@@ -191,7 +201,10 @@ impl ProxyHttp for Proxy {
 
     async fn upstream_peer(&self, session: &mut Session, visit: &mut Visit) -> Result<Box<HttpPeer>> {
         let Some(path) = &visit.path else {
-            return Error::e_explain(ErrorType::InternalError, "a request without a service");
+            return Box::pin(self.port_peer(visit)).await.ok_or_else(|| {
+                visit.failure.get_or_insert(Refusal::NoReplica);
+                Error::explain(ErrorType::ConnectNoRoute, "no replica is left")
+            });
         };
         let sticky =
             path.route.rules.sticky.then(|| rules::sticky_replica(path, session.req_header())).flatten();
@@ -275,6 +288,11 @@ impl ProxyHttp for Proxy {
         request: &mut RequestHeader,
         visit: &mut Visit,
     ) -> Result<()> {
+        if visit.port.is_some() {
+            // The ingress has answered it.
+            request.remove_header(&EXPECT);
+            return Ok(());
+        }
         let Some(visitor) = Visitor::of(session) else { return Ok(()) };
         headers::for_replica(
             request,
@@ -346,7 +364,9 @@ impl ProxyHttp for Proxy {
         self.count(visit, response.status);
         // An earlier attempt's failure has nothing to do with what happens from here on.
         visit.failure = None;
-        headers::for_visitor(response, &visit.id)?;
+        if visit.port.is_none() {
+            headers::for_visitor(response, &visit.id)?;
+        }
         self.apply_rules(session, response, visit)?;
         if session.req_header().version == Version::HTTP_10 {
             // It knows no parts. The end of the connection is the end of the body.

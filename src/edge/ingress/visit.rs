@@ -14,6 +14,7 @@ use super::compression::Compression;
 use super::forward_auth::AuthResponse;
 use super::origin::Origin;
 use super::replicas::Lease;
+use super::shared_port::PortRequest;
 use super::traces::SpanContext;
 use super::visitor::{OpenRequest, Visitor};
 
@@ -27,6 +28,8 @@ pub(super) struct Visit {
     /// The route that the request takes, and the time at which it was found. `None`: it has none.
     pub(super) path: Option<Arc<IngressPath>>,
     pub(super) begun: Option<Instant>,
+    /// Set instead of `path` for a request to the service that publishes port 80.
+    pub(super) port: Option<Box<PortRequest>>,
     pub(super) is_counted: bool,
     /// The replica whose part in the request is still to be counted.
     pub(super) uncounted: Option<SocketAddrV4>,
@@ -56,6 +59,7 @@ impl Visit {
             behind: None,
             path: None,
             begun: None,
+            port: None,
             is_counted: false,
             uncounted: None,
             span: None,

@@ -2,6 +2,7 @@
 //! for too long.
 
 use std::io;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock};
@@ -48,6 +49,8 @@ pub(super) struct Visitor {
     pub(super) scheme: Scheme,
     /// True if it is a trusted proxy, whose requests name their own visitors.
     pub(super) is_proxy: bool,
+    /// `None` until the connection is served.
+    pub(super) ends: Option<Ends>,
     place: Place,
     has_spoken: AtomicBool,
     /// True once the ingress wants the connection to end.
@@ -60,11 +63,29 @@ pub(super) struct Visitor {
     uploads: AtomicUsize,
 }
 
+/// The addresses of a connection.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Ends {
+    pub(super) own: SocketAddr,
+    pub(super) peer: SocketAddr,
+}
+
 impl Visitor {
     pub(super) fn new(origin: Origin, scheme: Scheme, is_proxy: bool, place: Place) -> Self {
         let (has_spoken, is_parting) = Default::default();
         let (head_bytes, open, uploads) = Default::default();
-        Self { origin, scheme, is_proxy, place, has_spoken, is_parting, head_bytes, open, uploads }
+        Self {
+            origin,
+            scheme,
+            is_proxy,
+            ends: None,
+            place,
+            has_spoken,
+            is_parting,
+            head_bytes,
+            open,
+            uploads,
+        }
     }
 
     /// Has the connection end once it is unused.

@@ -80,7 +80,7 @@ pub(super) enum Task {
         closing: CancellationToken,
     },
     /// A connection that another thread accepted.
-    Serve(Incoming),
+    Serve(Box<Incoming>),
 }
 
 /// The state that all threads have in common, also those of ports that were closed since.
@@ -239,7 +239,7 @@ fn run(runtime: &Runtime, worker: &Arc<Worker>, team: Team, mut tasks: mpsc::Unb
                     let served = publish(Arc::clone(worker), port, socket, connections.clone());
                     drop(connections.spawn(closing.run_until_cancelled_owned(served)));
                 }
-                Task::Serve(incoming) => drop(connections.spawn(Arc::clone(&serving).serve(incoming))),
+                Task::Serve(incoming) => drop(connections.spawn(Arc::clone(&serving).serve(*incoming))),
             }
         }
         ticking.abort();

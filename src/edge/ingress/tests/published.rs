@@ -136,3 +136,37 @@ async fn every_taken_port_is_reported_until_it_is_free() {
     drop(holders);
     assert_eq!(failures().await, [None, None]);
 }
+
+#[tokio::test]
+async fn each_request_on_port_80_reaches_the_owner_of_its_host() {
+    let node = Node::new();
+    let web = Replica::start("web", 99).await;
+    let own = Replica::start("own", 99).await;
+    let at = Scheme::Http.node_port();
+    let serve = async |routes: IngressTable, published: PublishedPort| {
+        let service = Workload { project: "blog".parse().unwrap(), name: "proxy".parse().unwrap() };
+        let port = Arc::new(IngressPort { service, published, replicas: [own.address].into() });
+        node.ingress.serve(Arc::new(IngressTable { ports: [(at, port)].into(), ..routes })).await.unwrap();
+    };
+    let get = |host: &str| format!("GET / HTTP/1.1\r\nHost: {host}\r\n\r\n");
+    let open = PublishedPort::new(at, at.number);
+    let routes = table(&[("web.test", "/", &[&web])]);
+
+    serve(IngressTable::default(), open.clone()).await;
+    let mut early = BufReader::new(node.connect(Scheme::Http).await);
+    assert!(ask(&mut early, &get("web.test")).await.2.starts_with("own"));
+    serve(routes.clone(), open.clone()).await;
+    assert_eq!(early.read(&mut [0]).await.unwrap(), 0, "the first route ends a relayed connection");
+
+    for order in [["own", "web", "own"], ["web", "own", "web"]] {
+        let mut stream = BufReader::new(node.connect(Scheme::Http).await);
+        for name in order {
+            assert!(ask(&mut stream, &get(&format!("{name}.test"))).await.2.starts_with(name), "{order:?}");
+        }
+        let head = "GET /head HTTP/1.1\r\nHost: own.test\r\nX-Forwarded-For: 192.0.2.7\r\n\r\n";
+        assert_eq!(ask(&mut stream, head).await.2, head.to_ascii_lowercase());
+    }
+
+    serve(routes, PublishedPort { allow_networks: vec!["192.0.2.0/24".parse().unwrap()], ..open }).await;
+    assert_eq!(node.get("own.test", "/").await.0, 404);
+}
