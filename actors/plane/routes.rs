@@ -55,6 +55,7 @@ pub(super) fn write(table: &IngressTable) -> v1::Ingress {
         acme_thumbprint: table.acme_thumbprint.clone(),
         trusted_proxies: table.trusted_proxies.iter().map(ToString::to_string).collect(),
         traced_per_million: table.traced_per_million,
+        is_draining: table.is_draining,
         container_network: table.container_network.map(|range| range.to_string()),
         ports: table.ports.values().map(port).collect(),
         maintenance: table.maintenance.iter().map(maintenance).collect(),
@@ -121,6 +122,7 @@ pub(super) fn read(message: &v1::Ingress) -> Read<IngressTable> {
             .map(|network| text(network, "network"))
             .collect::<Read<_>>()?,
         traced_per_million: message.traced_per_million,
+        is_draining: message.is_draining,
         container_network: message
             .container_network
             .as_ref()
@@ -270,6 +272,7 @@ mod tests {
             acme_thumbprint: Some("thumb".to_owned()),
             trusted_proxies: vec!["10.0.0.0/8".parse().unwrap()],
             traced_per_million: 5,
+            is_draining: true,
             maintenance: [(
                 service.project.clone(),
                 Arc::new(Maintenance { message: Some("soon".to_owned()), ..Maintenance::default() }),

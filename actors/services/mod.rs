@@ -200,7 +200,8 @@ impl<D: Drivers> Services<D> {
             let _ = self.args.plane.tell(plane_link::Msg::Probes(self.args.probes.clone()));
         }
         let rotation = Rotation::new(self.args.published.outages.borrow().clone());
-        let routes = Arc::new(ingress::table(&cluster, &rotation));
+        let is_draining = cluster.nodes.get(&self.args.node).is_some_and(|node| node.drains);
+        let routes = Arc::new(IngressTable { is_draining, ..ingress::table(&cluster, &rotation) });
         if self.routes.as_ref() != Some(&routes) {
             self.routes =
                 self.args.plane.tell(plane_link::Msg::Ingress(Arc::clone(&routes))).is_ok().then_some(routes);

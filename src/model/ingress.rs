@@ -23,6 +23,8 @@ pub struct IngressTable {
     pub trusted_proxies: Vec<IpNet>,
     /// Requests of a million for which a trace is begun. 0: no request has a span.
     pub traced_per_million: u32,
+    /// True if load balancers should avoid this node.
+    pub is_draining: bool,
     /// Ports that services publish with `listen`.
     pub ports: BTreeMap<NodePort, Arc<IngressPort>>,
     /// Replicas in this range see the addresses of the clients of published ports.

@@ -20,8 +20,8 @@ use super::headers::{REQUEST_ID, words};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Answer {
     Refusal(Refusal),
-    /// The answer to an ACME server.
-    Challenge(String),
+    /// The answer to an ACME server or a load balancer.
+    Text(String),
     Redirect {
         to: String,
         permanent: bool,
@@ -64,6 +64,10 @@ pub(super) enum Refusal {
     TooLarge,
     #[error("the replica didn't answer within the route's timeout")]
     Timeout,
+    #[error("the node is drained")]
+    Draining,
+    #[error("an untrusted proxy would repeat the request after a redirect to HTTPS")]
+    RedirectLoop,
     #[error("too many requests are open")]
     Busy,
     #[error("no replica is healthy")]
@@ -99,6 +103,12 @@ impl Refusal {
             Self::NoUsers | Self::NoAuthService | Self::Busy | Self::NoReplica | Self::Unreachable => {
                 (StatusCode::SERVICE_UNAVAILABLE, "This site is not available at the moment.")
             }
+            Self::Draining => (StatusCode::SERVICE_UNAVAILABLE, "This node is drained."),
+            Self::RedirectLoop => (
+                StatusCode::LOOP_DETECTED,
+                "A proxy forwards HTTPS requests as plain HTTP, so a redirect would never end. The site's operator must \
+                 add the proxy with `mill settings trusted-proxies=NETWORK`, or let it connect with HTTPS.",
+            ),
             Self::BrokenOff(_) => (StatusCode::BAD_GATEWAY, "This site did not answer."),
             Self::Malformed(_) => (StatusCode::BAD_REQUEST, "The request isn't valid HTTP."),
         }
@@ -116,10 +126,10 @@ impl Answer {
             Self::Refusal(refusal) => refusal.response(request, id.to_str().unwrap_or_default())?,
             Self::Login(response) => return response.for_client(request),
             Self::Maintenance(page) => maintenance(page, request)?,
-            Self::Challenge(proof) => {
+            Self::Text(text) => {
                 let mut header = ResponseHeader::build(StatusCode::OK, None)?;
                 header.insert_header(CONTENT_TYPE, TEXT)?;
-                (header, proof.clone())
+                (header, text.clone())
             }
             Self::Redirect { to, permanent } => {
                 // Unlike 301 and 302 they keep the method.

@@ -9,6 +9,7 @@ use mill_model::ingress::{IngressHost, IngressPath};
 use mill_model::route::admits;
 use percent_encoding::percent_decode_str;
 use pingora_http::RequestHeader;
+use tracing::warn;
 
 use super::answers::{Answer, Refusal};
 use super::origin::Origin;
@@ -22,6 +23,9 @@ use super::{Scheme, headers, rules};
 /// Path at which ACME servers look for the answer to a challenge (RFC 8555 §8.3).
 const CHALLENGE: &str = "/.well-known/acme-challenge/";
 
+/// Path at which load balancers check the node, with any host.
+const HEALTH: &str = "/.well-known/mill/health";
+
 /// Gives a visit its route, as far as it has one. Returns the answer if no replica is to be asked.
 pub(super) fn admit(
     worker: &Worker,
@@ -30,6 +34,13 @@ pub(super) fn admit(
     visit: &mut Visit,
 ) -> Result<(), Answer> {
     let site = worker.site.load();
+    if request.uri.path() == HEALTH {
+        return Err(if site.table.is_draining {
+            Refusal::Draining.into()
+        } else {
+            Answer::Text("ok\n".to_owned())
+        });
+    }
     visit.port = PortRequest::of(worker, request, visitor);
     if visit.port.is_some() {
         return Ok(());
@@ -51,7 +62,7 @@ pub(super) fn admit(
         let found = found
             .filter(is_open)
             .filter(|_| maintenance.is_none())
-            .ok_or_else(|| Answer::Challenge(proof.clone()))?;
+            .ok_or_else(|| Answer::Text(proof.clone()))?;
         visit.proof = Some(proof);
         visit.enter(found);
         return Ok(());
@@ -63,6 +74,12 @@ pub(super) fn admit(
     if let Some(name) =
         name.filter(|name| is_plain && wants_https && site.is_trusted(name, SystemClock.now()))
     {
+        if headers::claims_https(request) {
+            if worker.failure_log.take().is_some() {
+                warn!(proxy = %visitor.origin.address, host = name, "a proxy ends TLS, but isn't in `trusted-proxies`");
+            }
+            return Err(Refusal::RedirectLoop.into());
+        }
         let path = request.uri.path_and_query().map_or("/", |path| path.as_str());
         return Err(Answer::Redirect { to: format!("https://{name}{path}"), permanent: true });
     }

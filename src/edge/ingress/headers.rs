@@ -47,6 +47,13 @@ pub(super) fn waits_to_continue(request: &RequestHeader) -> bool {
     words(&request.headers, &EXPECT).any(|word| word.eq_ignore_ascii_case("100-continue"))
 }
 
+/// Returns true if a request says that its client has used HTTPS with a proxy.
+pub(super) fn claims_https(request: &RequestHeader) -> bool {
+    words(&request.headers, &FORWARDED_PROTO)
+        .next()
+        .is_some_and(|scheme| scheme.eq_ignore_ascii_case("https"))
+}
+
 /// Returns true if a request asks for a stream of events.
 pub(super) fn wants_events(request: &RequestHeader) -> bool {
     words(&request.headers, &ACCEPT).any(|kind| kind.starts_with("text/event-stream"))
@@ -78,13 +85,28 @@ const ORIGINS: [&str; 7] = [
     "x-request-id",
 ];
 
+/// The same of particular CDNs. Applications believe them, so they pass only from a trusted proxy.
+const OF_CDNS: [&str; 7] = [
+    "cf-connecting-ip",
+    "cf-connecting-ipv6",
+    "cf-pseudo-ipv4",
+    "cloudfront-viewer-address",
+    "do-connecting-ip",
+    "fastly-client-ip",
+    "x-azure-clientip",
+];
+
+fn is_for_proxies(name: &str) -> bool {
+    name.starts_with("x-forwarded-") || OF_CDNS.contains(&name)
+}
+
 /// Returns true if a header tells where a request comes from. Everybody can write that, so only the ingress may.
 fn is_origin(name: &str) -> bool {
     if name.contains('_') {
         // CGI, WSGI and PHP make one name of both.
         return is_origin(&name.replace('_', "-"));
     }
-    name.starts_with("x-forwarded-") || ORIGINS.contains(&name)
+    is_for_proxies(name) || ORIGINS.contains(&name)
 }
 
 /// Makes a visitor's request one to a replica. `original` is what the visitor sent. Other `X-Forwarded-*` than those
@@ -96,9 +118,8 @@ pub(super) fn for_replica(
     is_of_proxy: bool,
     id: &HeaderValue,
 ) -> Result<()> {
-    let is_claim = |name: &str| {
-        is_origin(name) && !(is_of_proxy && name.starts_with("x-forwarded-") && !name.contains('_'))
-    };
+    let is_claim =
+        |name: &str| is_origin(name) && !(is_of_proxy && is_for_proxies(name) && !name.contains('_'));
     let is_dropped = |name: &&HeaderName| is_claim(name.as_str()) || *name == EXPECT;
     let claims: Vec<HeaderName> = request.headers.keys().filter(is_dropped).cloned().collect();
     for name in &claims {

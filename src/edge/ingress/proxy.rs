@@ -429,7 +429,7 @@ impl ProxyHttp for Proxy {
             return FailToProxy { error_code: 0, can_reuse_downstream: false };
         }
         let (status, answer) = match visit.proof.take().filter(|_| !has_begun) {
-            Some(proof) => (StatusCode::OK, Answer::Challenge(proof)),
+            Some(proof) => (StatusCode::OK, Answer::Text(proof)),
             None => {
                 self.log(visit, &refusal);
                 (refusal.status(), Answer::Refusal(refusal))

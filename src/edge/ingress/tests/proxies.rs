@@ -28,7 +28,8 @@ async fn only_a_trusted_proxy_is_believed_that_its_visitor_came_by_https() {
         async |request: String| ask(&mut BufReader::new(node.connect(Scheme::Http).await), &request).await;
     let by_header = format!("PROXY TCP4 192.0.2.8 192.0.2.1 5000 443\r\n{}", request(CLAIMS));
     serve(&node, &web, "10.0.0.0/8").await;
-    assert_eq!(send(request(CLAIMS)).await.0, 308);
+    let (status, _, page) = send(request(CLAIMS)).await;
+    assert!(status == 508 && page.contains("trusted-proxies"), "{status} {page}");
     assert_eq!(send(by_header.clone()).await.0, 400);
 
     serve(&node, &web, "127.0.0.0/8").await;
@@ -61,4 +62,32 @@ async fn proxy_header_may_come_in_parts_and_before_tls() {
     let mut stream = BufReader::new(handshake(trust, "shop.test", stream).await.unwrap());
     let seen = ask(&mut stream, &request("")).await.2;
     assert!(seen.contains("-for: 2001:db8::7\r\n") && seen.contains("-port: 8443\r\n"), "{seen}");
+}
+
+#[tokio::test]
+async fn client_address_of_a_cdn_passes_only_from_a_trusted_proxy() {
+    let node = Node::new();
+    let web = Replica::start("web", 99).await;
+    for (trusted, passes) in [("10.0.0.0/8", false), ("127.0.0.0/8", true)] {
+        let table = IngressTable {
+            trusted_proxies: vec![trusted.parse().unwrap()],
+            ..table(&[("shop.test", "/", &[&web])])
+        };
+        node.ingress.serve(Arc::new(table)).await.unwrap();
+        let mut stream = BufReader::new(node.connect(Scheme::Http).await);
+        let seen = ask(&mut stream, &request("CF-Connecting-IP: 192.0.2.7\r\n")).await.2;
+        assert_eq!(seen.contains("cf-connecting-ip"), passes, "{seen}");
+    }
+}
+
+#[tokio::test]
+async fn health_path_answers_for_any_host_until_the_node_is_drained() {
+    let node = Node::new();
+    for (is_draining, status) in [(false, 200), (true, 503)] {
+        node.ingress
+            .serve(Arc::new(IngressTable { is_draining, ..table(&[("shop.test", "/", &[])]) }))
+            .await
+            .unwrap();
+        assert_eq!(node.get("10.0.0.1", "/.well-known/mill/health").await.0, status);
+    }
 }
