@@ -30,7 +30,7 @@ use mill_drivers::volumes::{VolumeStatus, Volumes};
 use mill_fsm::Command;
 use mill_model::isolation::RefusedAttempts;
 use mill_model::traffic::{IngressTraffic, RequestSpan};
-use mill_model::{AllocId, Bytes, Timestamp, VolumeId, Workload};
+use mill_model::{AllocId, Bytes, Ipv4Net, Timestamp, VolumeId, Workload};
 use mill_views::LocalStatus;
 
 pub use member::{DaemonInfo, Member};
@@ -136,6 +136,12 @@ pub trait Backend: Clone + Send + Sync + 'static {
 
     /// Tries the paths of the container network. `None`: this node has no part in one.
     fn probe_paths(&self, targets: PathTargets) -> impl Future<Output = Option<PathReport>> + Send;
+
+    /// Reports changes of the node's interfaces and firewall rules.
+    fn network_changes(&self) -> tokio::sync::watch::Receiver<()>;
+
+    /// Lists the networks that the node has routes to, without Mill's own.
+    fn routed_networks(&self) -> impl Future<Output = Vec<Ipv4Net>> + Send;
 
     /// Returns the disk use of the node and of its allocs.
     fn disk_use(&self) -> impl Future<Output = DiskUse> + Send;

@@ -1,5 +1,5 @@
 //! Watches the cluster without a request: records load, judges canaries, sends notifications, ships logs and traces, and
-//! checks for failovers after a boot.
+//! checks the node's network, and for failovers after a boot.
 //!
 //! - owns: one job for each of these
 //! - messages from: none
@@ -8,9 +8,11 @@
 //!
 //! The jobs and the API read the same [`Observer`]. The functions here know no caller: the API decides who may see their results.
 
+pub(crate) mod container_paths;
 mod failover_check;
 mod load;
 mod load_history;
+mod network_check;
 mod notifications;
 mod observer;
 mod other_nodes;
@@ -54,6 +56,7 @@ impl<B: Backend> Actor for Monitor<B> {
         spawn(ctx, &observer, "failover-check", failover_check::FailoverCheck::new)?;
         spawn(ctx, &observer, "load", load::LoadRecorder::new)?;
         spawn(ctx, &observer, "log-shipping", shipping::LogShipping::new)?;
+        spawn(ctx, &observer, "network-check", network_check::NetworkCheck::new)?;
         spawn(ctx, &observer, "notifications", notifications::Sender::new)?;
         spawn(ctx, &observer, "trace-shipping", shipping::TraceShipping::new)?;
         spawn(ctx, &observer, "trials", trials::Judge::new)?;

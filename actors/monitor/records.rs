@@ -8,7 +8,8 @@ use std::time::Duration;
 use mill_drivers::containers::Usage;
 use mill_model::ContainerName;
 use mill_model::traffic::Traffic;
-use tokio::sync::Mutex;
+use mill_views::warnings::Warning;
+use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 
 use super::load_history::LoadHistory;
@@ -21,6 +22,8 @@ pub(crate) struct Records {
     /// The time of the first reading of the usage, from which the later ones count.
     pub(super) first_usage: OnceLock<Instant>,
     pub(super) load: LoadHistory,
+    /// The result of the last check of the node's network.
+    pub(crate) network: watch::Sender<Vec<Warning>>,
     pub(crate) shipped: ShippingTallies,
 }
 

@@ -19,7 +19,7 @@ use mill_drivers::datapath::{Datapath as _, Mode};
 use mill_drivers::datapath::{PathReport, PathTargets};
 use mill_drivers::host;
 use mill_drivers::ingress::PortOutcome;
-use mill_drivers::mesh::Peers;
+use mill_drivers::mesh::{Mesh as _, Peers};
 use mill_drivers::node_directory::{ClusterKeys, NodeDirectory};
 use mill_drivers::node_drivers::{Drivers, NodeDrivers};
 use mill_drivers::random::Random as _;
@@ -28,7 +28,7 @@ use mill_drivers::volumes::{self, EphemeralVolumes as _, VolumeStatus, Volumes a
 use mill_fsm::Command;
 use mill_model::isolation::RefusedAttempts;
 use mill_model::traffic::{IngressTraffic, RequestSpan};
-use mill_model::{Bytes, Timestamp, VolumeId, Workload};
+use mill_model::{Bytes, Ipv4Net, Timestamp, VolumeId, Workload};
 use mill_rpc::v1;
 use mill_rpc::v1::plane_client::PlaneClient;
 use mill_views::LocalStatus;
@@ -262,6 +262,15 @@ impl<O: NodeDrivers> Backend for NodeBackend<O> {
     async fn probe_paths(&self, targets: PathTargets) -> Option<PathReport> {
         let report = self.outside.drivers().datapath().probe_paths(targets).await;
         report.inspect_err(|error| tracing::warn!(%error, "the container network can't be probed")).ok()?
+    }
+
+    fn network_changes(&self) -> tokio::sync::watch::Receiver<()> {
+        self.outside.drivers().datapath().network_changes()
+    }
+
+    async fn routed_networks(&self) -> Vec<Ipv4Net> {
+        let networks = self.outside.mesh().networks().await;
+        networks.inspect_err(|error| tracing::warn!(%error, "the routes can't be listed")).unwrap_or_default()
     }
 
     async fn disk_use(&self) -> DiskUse {

@@ -69,6 +69,14 @@ const PUBLIC_DATABASE: Advice = Advice::mend(
     "close it with `mill up --close-port SERVICE:PORT`, or confirm it with `--open-port SERVICE:PORT`",
 );
 
+const CONTAINER_PATHS: Advice = Advice::mend(
+    "connections of containers fail or hang, although they may be healthy",
+    "`mill doctor` on the node names the firewall rule or the setting that is missing",
+);
+const NETWORK_OVERLAP: Advice = Advice::mend(
+    "each of the shared addresses is reachable in only one of the two networks",
+    "narrow the route, or choose another range with `mill settings container-network=RANGE` while no container runs in private mode",
+);
 const DISK_FILLING: Advice = Advice::mend(
     "nothing is failing yet, but containers share the disk, and a single one can fill it",
     "`mill top --sort disk` shows disk usage; `disk \"10G\"` limits a service",
@@ -142,9 +150,13 @@ pub enum Alarm {
     Shipping,
     /// A Compose project publishes a database port, and no user has confirmed that.
     PublicDatabase,
+    /// Containers in private mode don't reach their DNS server, the outside or other nodes.
+    ContainerPaths,
+    /// A node has a route to addresses that the cluster uses.
+    NetworkOverlap,
 }
 
-mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, StoreBackup, Store, Verification, Apart, Runtime, VolumeFull, VolumeCritical, VolumeMissing, VolumeDamaged, VolumeSetAside, VolumeWaits, VolumeStuck, Standby, VolumeUnconfirmed, VolumeDiverged, FileServer, Sealed, DiskFilling, DiskFull, PasswordExpires, ClockSet, Notification, Shipping, PublicDatabase);
+mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, StoreBackup, Store, Verification, Apart, Runtime, VolumeFull, VolumeCritical, VolumeMissing, VolumeDamaged, VolumeSetAside, VolumeWaits, VolumeStuck, Standby, VolumeUnconfirmed, VolumeDiverged, FileServer, Sealed, DiskFilling, DiskFull, PasswordExpires, ClockSet, Notification, Shipping, PublicDatabase, ContainerPaths, NetworkOverlap);
 
 impl Alarm {
     pub const fn as_str(self) -> &'static str {
@@ -179,6 +191,8 @@ impl Alarm {
             Self::ClockSet => "this node's clock was set",
             Self::Notification => "a notification can't be delivered",
             Self::PublicDatabase => "a database port is public",
+            Self::ContainerPaths => "a path of the container network is blocked",
+            Self::NetworkOverlap => "two networks overlap",
             Self::Shipping => "logs or traces can't be shipped",
         }
     }
@@ -215,6 +229,8 @@ impl Alarm {
             Self::Notification => "notification",
             Self::Shipping => "shipping",
             Self::PublicDatabase => "public_database",
+            Self::ContainerPaths => "container_paths",
+            Self::NetworkOverlap => "network_overlap",
         }
     }
 
@@ -294,6 +310,8 @@ impl Alarm {
             Self::Sealed => seal::SEALED,
             Self::Notification => notify::UNDELIVERED,
             Self::PublicDatabase => PUBLIC_DATABASE,
+            Self::ContainerPaths => CONTAINER_PATHS,
+            Self::NetworkOverlap => NETWORK_OVERLAP,
             Self::Shipping => crate::shipping::UNSHIPPED,
             Self::DiskFilling => DISK_FILLING,
             Self::DiskFull => DISK_FULL,

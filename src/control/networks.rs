@@ -10,8 +10,9 @@ use std::fmt;
 use std::net::IpAddr;
 
 use mill_fsm::Cluster;
-use mill_model::container_network::{NetworkTable, Overlay};
+use mill_model::container_network::{NetworkTable, Overlay, RANGE_PREFIXES};
 use mill_model::isolation::Callers;
+use mill_model::networks::overlap;
 use mill_model::route::{NodePort, PublishedPort};
 use mill_model::spec::{DEFAULT_NETWORK, NetworkMembership, NetworkMode};
 use mill_model::{ContainerSpec, Ipv4Net, NodeId, ProjectName, Workload};
@@ -57,6 +58,15 @@ pub fn table(cluster: &Cluster, here: NodeId, name_server_port: Option<u16>) -> 
 /// Returns the subnets and the mesh addresses of all nodes.
 pub fn claimed(cluster: &Cluster) -> BTreeSet<Ipv4Net> {
     cluster.nodes.values().flat_map(|node| [node.subnet, node.mesh.map(Ipv4Net::from)]).flatten().collect()
+}
+
+/// Lists the routes of a node that cover addresses of the cluster, each with the first of those. A VPN's two halves of the default
+/// route don't count.
+pub fn overlapping_routes(cluster: &Cluster, routes: &[Ipv4Net]) -> impl Iterator<Item = (Ipv4Net, Ipv4Net)> {
+    let mut used = claimed(cluster);
+    used.extend(cluster.addresses.values().copied().map(Ipv4Net::from));
+    let specific = routes.iter().filter(|route| route.prefix_len() >= *RANGE_PREFIXES.start());
+    specific.filter_map(move |route| Some((*route, *used.iter().find(|network| overlap(route, network))?)))
 }
 
 /// Returns the published ports, and those that containers in host mode declare.

@@ -14,6 +14,7 @@ use mill_views::status::certificate_problems;
 use crate::backend::Backend;
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
+use crate::monitor::container_paths::{self, Origins};
 
 pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
     router
@@ -51,7 +52,7 @@ async fn doctor<B: Backend>(Call { server, cluster: visible, .. }: Call<B>) -> A
         findings.push(voters(&server.quorum()));
         findings.push(nodes(&server.view(&cluster).pairs_apart()));
     }
-    findings.extend(super::container_paths::finding(&server, &cluster).await);
+    findings.extend(container_paths::finding(&server, &cluster, Origins::All).await);
     findings.extend(certificates(&visible, server.now(), &server.timings));
     findings.extend(backups::finding(&visible, server.now()));
     Ok(Report { node: Some(server.node_name()), findings })

@@ -4,7 +4,7 @@ mod actors;
 mod backup_schedule;
 mod backups;
 mod certs;
-mod container_paths;
+
 mod daemon;
 mod deploys;
 mod dns;

@@ -253,6 +253,14 @@ impl Backend for Fake {
         None
     }
 
+    fn network_changes(&self) -> watch::Receiver<()> {
+        watch::channel(()).1
+    }
+
+    async fn routed_networks(&self) -> Vec<mill_model::Ipv4Net> {
+        vec![]
+    }
+
     async fn disk_use(&self) -> DiskUse {
         self.state().disk.clone()
     }

@@ -174,6 +174,10 @@ impl Datapath for FakeDatapath {
         self.ask().await.map(|()| None)
     }
 
+    fn network_changes(&self) -> watch::Receiver<()> {
+        watch::channel(()).1
+    }
+
     async fn follow_network(&self, _: Duration) -> DatapathError {
         std::future::pending().await
     }

@@ -61,6 +61,7 @@ struct DatapathState {
     network: Mutex<NodeNetwork>,
     /// True once the cluster is known to have a container network.
     has_network: watch::Sender<bool>,
+    network_changes: watch::Sender<()>,
     /// It runs other programs, so it has a lock of its own.
     firewall: Mutex<Firewall>,
     /// Held while something is put right, or an entry changes.
@@ -100,6 +101,7 @@ impl KernelDatapath {
             opened: watch::Sender::default(),
             network: Mutex::new(NodeNetwork::new(Pins::of(cgroups.parent()), cgroups.parent())),
             has_network: watch::Sender::default(),
+            network_changes: watch::Sender::default(),
             firewall: Mutex::new(Firewall::new(state)),
             turn: Mutex::new(()),
             queue: Arc::default(),
@@ -281,9 +283,15 @@ impl Datapath for KernelDatapath {
     }
 
     async fn probe_paths(&self, targets: PathTargets) -> Result<Option<PathReport>, DatapathError> {
-        let origins = self.off_thread(|shared| Ok(shared.network().path_origins()?)).await?;
+        let skips_net_admins = targets.skips_net_admins;
+        let origins =
+            self.off_thread(move |shared| Ok(shared.network().path_origins(skips_net_admins)?)).await?;
         let probe = move || origins.map(|origins| origins.probe(&targets));
         tokio::task::spawn_blocking(probe).await.map_err(|_| DatapathError::Interrupted)
+    }
+
+    fn network_changes(&self) -> watch::Receiver<()> {
+        self.shared.network_changes.subscribe()
     }
 
     async fn follow_network(&self, every: Duration) -> DatapathError {

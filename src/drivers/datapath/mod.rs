@@ -134,6 +134,9 @@ pub trait Datapath: Clone + Send + Sync + 'static {
         targets: PathTargets,
     ) -> impl Future<Output = Result<Option<PathReport>, DatapathError>> + Send;
 
+    /// Reports changes of the node's interfaces and firewall rules, while it has a container network.
+    fn network_changes(&self) -> watch::Receiver<()>;
+
     /// Repairs the container network when other programs change it, and at this interval. Returns only if it can't notice changes.
     fn follow_network(&self, every: Duration) -> impl Future<Output = DatapathError> + Send;
 

@@ -65,7 +65,10 @@ impl KernelDatapath {
         let mut last_error = None;
         loop {
             let must_check = match timeout_at(due, events.next()).await {
-                Ok(have_rules_changed) => have_rules_changed.map_err(system("netlink"))?,
+                Ok(have_rules_changed) => {
+                    self.shared.network_changes.send_replace(());
+                    have_rules_changed.map_err(system("netlink"))?
+                }
                 Err(_) => true,
             };
             // Events that never stop must not put off the check.

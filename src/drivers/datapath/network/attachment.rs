@@ -110,6 +110,10 @@ impl AttachedContainer {
         self.permissions & HAS_IPV6 != 0
     }
 
+    pub(super) const fn manages_network(&self) -> bool {
+        self.permissions & MANAGES_NETWORK != 0
+    }
+
     /// Later versions read this text from running containers. They may append words.
     pub(super) fn alias(&self, owner: &str) -> String {
         let Self { name, address, pid, cookie, permissions } = self;

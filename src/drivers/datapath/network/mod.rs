@@ -219,12 +219,12 @@ impl NodeNetwork {
     }
 
     /// Returns the places from which the paths are tried. `None`: the cluster has no container network.
-    pub(super) fn path_origins(&self) -> Result<Option<PathOrigins>, NetworkError> {
+    pub(super) fn path_origins(&self, skips_net_admins: bool) -> Result<Option<PathOrigins>, NetworkError> {
         let Some((table, node)) = &self.wanted else { return Ok(None) };
         let port = table.name_server_port.unwrap_or(dns::PORT);
         let name_server = [*node, gateway(table.subnet)].map(|address| (address, port).into());
         let containers = self
-            .namespaces(|_| true)?
+            .namespaces(|container| !(skips_net_admins && container.manages_network()))?
             .into_iter()
             .map(|(namespace, container)| (namespace, container.may_leave_cluster()));
         Ok(Some(PathOrigins { containers: containers.collect(), name_server }))

@@ -1,4 +1,4 @@
-//! Judges for `mill doctor` whether containers in private mode reach their name server, the outside and other nodes.
+//! Judges whether containers in private mode reach their name server, the outside and other nodes.
 
 use std::net::SocketAddr;
 
@@ -9,8 +9,8 @@ use mill_drivers::host::resolvers::upstream_servers;
 use mill_fsm::{Cluster, Node};
 use mill_model::container_network::VXLAN_PORT;
 
+use super::observer::Observer;
 use crate::backend::Backend;
-use crate::http::server::Server;
 
 /// Servers outside the container network that are tried of each kind.
 const TARGETS_MAX: usize = 1;
@@ -18,10 +18,27 @@ const TARGETS_MAX: usize = 1;
 const INPUT_RULE: &str = r#"add `iifname "mill-*" accept` to the firewall's input chain"#;
 const FORWARD_RULES: &str = r#"add `iifname "mill-*" accept` and `oifname "mill-*" ct state established,related accept` to the firewall's forward chain"#;
 
+const WITH_FIREWALLD: &str =
+    "with firewalld, run `firewall-cmd --zone=trusted --change-interface=mill-+` instead";
+const LOWER_MTU: &str = "lower the MTU of the node's interface to that of its network";
+
+/// The containers from which the paths are tried.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Origins {
+    All,
+    /// A VPN client blocks its own paths on purpose.
+    WithoutNetAdmin,
+}
+
 /// `None`: the node has no part in a container network.
-pub(super) async fn finding<B: Backend>(server: &Server<B>, cluster: &Cluster) -> Option<Finding> {
+pub(crate) async fn finding<B: Backend>(
+    observer: &Observer<B>,
+    cluster: &Cluster,
+    origins: Origins,
+) -> Option<Finding> {
     cluster.settings.container_network?;
-    let (here, down) = (server.node_name(), server.down());
+    let here = observer.node_name();
+    let down = observer.down();
     let is_other = |node: &&Node| node.is_member && node.facts.name != here && !down.contains(&node.facts.id);
     let others: Vec<&Node> = cluster.nodes.values().filter(is_other).collect();
     let apis = others.iter().map(|node| SocketAddr::new(node.facts.advertise, DEFAULT_PORT));
@@ -31,9 +48,10 @@ pub(super) async fn finding<B: Backend>(server: &Server<B>, cluster: &Cluster) -
         .chain(upstream_servers().into_iter().take(TARGETS_MAX));
     let targets = PathTargets {
         outside: outside.collect(),
+        skips_net_admins: origins == Origins::WithoutNetAdmin,
         subnets: others.iter().filter_map(|node| node.subnet).collect(),
     };
-    Some(judge(cluster, &others, &server.backend.probe_paths(targets).await?))
+    Some(judge(cluster, &others, &observer.backend.probe_paths(targets).await?))
 }
 
 /// `others` are the nodes that were tried. Those that are down aren't among them.
@@ -48,10 +66,13 @@ fn judge(cluster: &Cluster, others: &[&Node], report: &PathReport) -> Finding {
         }
     };
     if let Some(works) = report.reaches_name_server {
-        note("their DNS server".to_owned(), works, INPUT_RULE);
+        note("their DNS server".to_owned(), works, &format!("{INPUT_RULE} ({WITH_FIREWALLD})"));
     }
     if let Some((target, works)) = report.reaches_outside {
         note(format!("the outside ({target})"), works, FORWARD_RULES);
+        if report.loses_full_packets {
+            note(format!("{target} with full-size packets"), false, LOWER_MTU);
+        }
     }
     if others.iter().any(|node| node.subnet.is_some()) {
         let is_cut_off =
