@@ -15,7 +15,7 @@ use mill_api::recovery::{Restoration, RestoreRequest};
 use mill_api::top::DiskSpace;
 use mill_drivers::cloud::Cloud;
 use mill_drivers::containers::Containers;
-use mill_drivers::datapath::{PathReport, PathTargets};
+use mill_drivers::datapath::{InputRules, PathReport, PathTargets};
 use mill_drivers::images::{self, Images, Progress};
 use mill_drivers::ingress::PortOutcome;
 use mill_drivers::logs::Logs;
@@ -136,6 +136,9 @@ pub trait Backend: Clone + Send + Sync + 'static {
 
     /// Tries the paths of the container network. `None`: this node has no part in one.
     fn probe_paths(&self, targets: PathTargets) -> impl Future<Output = Option<PathReport>> + Send;
+
+    /// Reads the node's iptables rules, if they deny incoming packets by default.
+    fn input_rules(&self) -> impl Future<Output = Option<InputRules>> + Send;
 
     /// Reports changes of the node's interfaces and firewall rules.
     fn network_changes(&self) -> tokio::sync::watch::Receiver<()>;

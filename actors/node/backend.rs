@@ -16,7 +16,7 @@ use mill_api::{ApiError, Code};
 use mill_drivers::clock::Clock as _;
 use mill_drivers::containers::Containers as _;
 use mill_drivers::datapath::{Datapath as _, Mode};
-use mill_drivers::datapath::{PathReport, PathTargets};
+use mill_drivers::datapath::{InputRules, PathReport, PathTargets};
 use mill_drivers::host;
 use mill_drivers::ingress::PortOutcome;
 use mill_drivers::mesh::{Mesh as _, Peers};
@@ -262,6 +262,10 @@ impl<O: NodeDrivers> Backend for NodeBackend<O> {
     async fn probe_paths(&self, targets: PathTargets) -> Option<PathReport> {
         let report = self.outside.drivers().datapath().probe_paths(targets).await;
         report.inspect_err(|error| tracing::warn!(%error, "the container network can't be probed")).ok()?
+    }
+
+    async fn input_rules(&self) -> Option<InputRules> {
+        self.outside.drivers().datapath().input_rules().await
     }
 
     fn network_changes(&self) -> tokio::sync::watch::Receiver<()> {

@@ -179,6 +179,9 @@ pub struct PortStatus {
     /// The only addresses at which the port is published.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub addresses: Vec<IpAddr>,
+    /// The command that would open the port in the node's iptables or ufw, if those deny by default and have no rule for it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub missing_rule: Option<String>,
 }
 
 /// The result of opening a port on a node.

@@ -99,6 +99,7 @@ async fn on_node<B: Backend>(
             port,
             state: PortState::Unknown,
             reason: None,
+            missing_rule: None,
             addresses,
         })
     };
@@ -118,13 +119,16 @@ async fn ask<B: Backend>(
 }
 
 async fn local<B: Backend>(server: &Server<B>) -> Answer<Vec<PortStatus>> {
+    let rules = server.backend.input_rules().await;
     let status = |PortOutcome { port, failure, lacks_address, addresses }| {
         let (state, reason) = match failure {
             Some(reason) => (PortState::Failed, Some(reason)),
             None if lacks_address => (PortState::Elsewhere, None),
             None => (PortState::Open, None),
         };
-        PortStatus { node: server.node_name(), port, state, reason, addresses }
+        let closing = rules.as_ref().filter(|rules| !rules.names_port(port.protocol, port.number.get()));
+        let missing_rule = closing.map(|rules| rules.command_to_open(port.protocol, port.number.get()));
+        PortStatus { node: server.node_name(), port, state, reason, addresses, missing_rule }
     };
     Ok(server.backend.ports().await?.into_iter().map(status).collect())
 }

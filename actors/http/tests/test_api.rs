@@ -14,7 +14,7 @@ use mill_api::trust::Trust;
 use mill_api::{Api, ApiError, Code};
 use mill_drivers::cloud::FakeCloud;
 use mill_drivers::containers::FakeContainers;
-use mill_drivers::datapath::{PathReport, PathTargets};
+use mill_drivers::datapath::{InputRules, PathReport, PathTargets};
 use mill_drivers::images::FakeImages;
 use mill_drivers::ingress::PortOutcome;
 use mill_drivers::logs::{Chunk, FakeLogs, Stream};
@@ -250,6 +250,10 @@ impl Backend for Fake {
     }
 
     async fn probe_paths(&self, _: PathTargets) -> Option<PathReport> {
+        None
+    }
+
+    async fn input_rules(&self) -> Option<InputRules> {
         None
     }
 

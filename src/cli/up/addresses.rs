@@ -17,13 +17,14 @@ use crate::error::CliError;
 use crate::exit::Exit;
 use crate::ui::{Ui, duration};
 
+/// Returns the addresses.
 pub(super) async fn show(
     ui: &mut Ui<'_>,
     api: &Api,
     deployment: &Deployment,
     closed: &[PortStatus],
     took: Duration,
-) -> Result<(), CliError> {
+) -> Result<Vec<String>, CliError> {
     let spec = &deployment.spec;
     let nodes = api.nodes().await?;
     let node = |port: u16| {
@@ -38,9 +39,11 @@ pub(super) async fn show(
     let width = spec.services.iter().map(|service| service.name.as_str().len()).max().unwrap_or_default();
     let preview = recorded_preview(api, deployment).await?;
     let expires_at = preview.as_ref().and_then(|preview| preview.expires_at);
+    let addresses: Vec<String> =
+        spec.services.iter().flat_map(|service| external_addresses(service, node)).collect();
     if ui.json {
-        let addresses = spec.services.iter().flat_map(|service| of(service, node, None));
-        return print_json(ui, deployment, addresses, expires_at);
+        print_json(ui, deployment, addresses.iter().cloned(), expires_at)?;
+        return Ok(addresses);
     }
     writeln!(ui.data, "\n{} is running (took {})", spec.name, duration(took))?;
     for service in &spec.services {
@@ -67,13 +70,16 @@ pub(super) async fn show(
         spec.services.iter().flat_map(|service| &service.routes).any(|route| route.host != ANY_HOST);
     let is_website =
         |service: &&ServiceSpec| !service.routes.is_empty() || service.listen.iter().any(is_http);
-    match spec.services.iter().find(is_website).filter(|_| !has_name && deployment.compose.is_some()) {
-        Some(service) => ui.say(&format!(
+    if !has_name
+        && deployment.compose.is_some()
+        && let Some(service) = spec.services.iter().find(is_website)
+    {
+        ui.say(&format!(
             "for a domain with HTTPS, run `mill up --domain {}=shop.example.com`",
             service.name
-        )),
-        None => Ok(()),
+        ))?;
     }
+    Ok(addresses)
 }
 
 /// Returns a preview as the cluster has recorded it. `None` for an ordinary project.

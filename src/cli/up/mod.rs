@@ -3,6 +3,7 @@
 pub(super) mod addresses;
 pub(super) mod dns_records;
 pub(super) mod ports;
+mod reachability;
 pub(super) mod warnings;
 
 use std::time::{Duration, Instant};
@@ -95,7 +96,10 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &UpArgs)
     known.remember();
     // Without an environment, scripts expect the deploy's outcome as the last line.
     if !ui.json || deployment.environment().is_some() {
-        addresses::show(ui, &api, &deployment, &closed, begun.elapsed()).await?;
+        let shown = addresses::show(ui, &api, &deployment, &closed, begun.elapsed()).await?;
+        if invocation.connection().is_remote() {
+            reachability::warnings(shown.into_iter()).await.iter().try_for_each(|warning| ui.say(warning))?;
+        }
     }
     maintenance::remind(ui, &api, &deployment.spec.name).await?;
     dns_records::check(ui, &api, invocation, &deployment).await?;

@@ -1,5 +1,7 @@
 //! Reports the published ports that nodes can't open.
 
+use std::collections::BTreeSet;
+
 use mill_api::routes::{PortState, PortStatus};
 use mill_api::{Api, ClientError, Code};
 use mill_model::ProjectSpec;
@@ -61,7 +63,26 @@ pub(crate) async fn check(
     for reason in reasons {
         ui.say(&format!("warning: {reason}"))?;
     }
+    warn_of_firewalls(ui, spec, &others)?;
     Ok(failed)
+}
+
+/// Names the first port of a range only, and none that is published at particular addresses.
+fn warn_of_firewalls(ui: &mut Ui<'_>, spec: &ProjectSpec, statuses: &[PortStatus]) -> Result<(), CliError> {
+    let published = spec.services.iter().flat_map(|service| &service.listen);
+    let unnamed: BTreeSet<_> = published
+        .flat_map(|range| range.ports().skip(range.only_at().is_none().into()).map(|(at, _)| at))
+        .collect();
+    let blocked = statuses
+        .iter()
+        .filter(|status| !unnamed.contains(&status.port))
+        .filter_map(|status| Some((status, status.missing_rule.as_ref()?)));
+    for (PortStatus { node, port, .. }, command) in blocked.take(REASONS_MAX) {
+        ui.say(&format!(
+            "warning: the firewall of {node} has no rule for port {port}; to open it, run `{command}` there"
+        ))?;
+    }
+    Ok(())
 }
 
 /// Returns true if all nodes have answered that they lack a port's addresses.

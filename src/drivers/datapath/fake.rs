@@ -174,6 +174,10 @@ impl Datapath for FakeDatapath {
         self.ask().await.map(|()| None)
     }
 
+    async fn input_rules(&self) -> Option<super::InputRules> {
+        None
+    }
+
     fn network_changes(&self) -> watch::Receiver<()> {
         watch::channel(()).1
     }

@@ -24,8 +24,9 @@ use super::network::firewall::Firewall;
 use super::pins::Pins;
 use super::programs::loaded;
 use super::{
-    Attachment, Datapath, DatapathError, DatapathRepair, Entry, METADATA_SERVICES, Mapping, Mode, NodeNet,
-    OpenedPorts, PathReport, PathTargets, docker, isolation, loopback, maps, netns, openings, reserved,
+    Attachment, Datapath, DatapathError, DatapathRepair, Entry, InputRules, METADATA_SERVICES, Mapping, Mode,
+    NodeNet, OpenedPorts, PathReport, PathTargets, docker, isolation, loopback, maps, netns, openings,
+    reserved,
 };
 use crate::cgroups::Cgroups;
 use crate::error_chain;
@@ -288,6 +289,10 @@ impl Datapath for KernelDatapath {
             self.off_thread(move |shared| Ok(shared.network().path_origins(skips_net_admins)?)).await?;
         let probe = move || origins.map(|origins| origins.probe(&targets));
         tokio::task::spawn_blocking(probe).await.map_err(|_| DatapathError::Interrupted)
+    }
+
+    async fn input_rules(&self) -> Option<InputRules> {
+        InputRules::read().await
     }
 
     fn network_changes(&self) -> watch::Receiver<()> {

@@ -56,7 +56,7 @@ use tokio::sync::watch;
 pub use fake::FakeDatapath;
 pub use kernel::KernelDatapath;
 pub use mapping::{Mapping, MappingError, Pair};
-pub use network::firewall::TableGuard;
+pub use network::firewall::{InputRules, TableGuard};
 pub(crate) use network::{ALIAS_PREFIX, in_namespace};
 pub use network::{Attachment, NetworkError, PathReport, PathTargets};
 
@@ -133,6 +133,9 @@ pub trait Datapath: Clone + Send + Sync + 'static {
         &self,
         targets: PathTargets,
     ) -> impl Future<Output = Result<Option<PathReport>, DatapathError>> + Send;
+
+    /// Reads the node's iptables rules, if they deny incoming packets by default.
+    fn input_rules(&self) -> impl Future<Output = Option<InputRules>> + Send;
 
     /// Reports changes of the node's interfaces and firewall rules, while it has a container network.
     fn network_changes(&self) -> watch::Receiver<()>;

@@ -48,7 +48,10 @@ pub(super) fn judge(host: &Host) -> Vec<Finding> {
     findings.push(upkeep::clock(host.clock));
     findings.push(mesh_port(&host.mesh_port, host.has_mesh));
     // A daemon that runs has its mesh, unless the cluster does without.
-    findings.push(firewall::judge(host.firewall, host.open_files.is_some() && !host.has_mesh));
+    let does_without_mesh = host.open_files.is_some() && !host.has_mesh && host.is_member;
+    let iptables =
+        host.iptables.as_ref().and_then(|rules| firewall::judge_iptables(rules, does_without_mesh));
+    findings.push(iptables.unwrap_or_else(|| firewall::judge(host.firewall, does_without_mesh)));
     findings.push(private_mode::judge(host));
     findings.push(web_ports(&host.web_ports));
     findings.push(abstracts::judge(&host.abstracts));
@@ -317,6 +320,8 @@ pub(super) mod tests {
             mesh_port: Ok(None),
             web_ports: Ok(vec![]),
             firewall: Firewall::Open,
+            iptables: None,
+            is_member: true,
             private_mode: private_mode::PrivateMode { has_nft: true },
             has_mesh: false,
             mapping: Mode::Kernel,
@@ -350,6 +355,8 @@ pub(super) mod tests {
             port: held(4400, Some((77, "nginx"))),
             mesh_port: held(mesh::PORT, Some((81, "openvpn"))).1,
             firewall: Firewall::DropsMesh,
+            iptables: None,
+            is_member: false,
             private_mode: private_mode::PrivateMode { has_nft: false },
             web_ports: Ok(held(443, Some((80, "caddy"))).1.unwrap().into_iter().collect()),
             has_mesh: true,

@@ -4,7 +4,10 @@
 //! WireGuard decrypts a packet, and the kernel takes it in once more, by the mesh's interface. A filter that denies by default drops
 //! it there, even if it lets in everything that comes from outside for the ports of Mill.
 
+use mill_api::client::DEFAULT_PORT;
 use mill_api::doctor::{Check, Finding};
+use mill_drivers::datapath::InputRules;
+use mill_model::ports::Protocol;
 use mill_model::{mesh, networks};
 
 use super::host::said_by;
@@ -84,7 +87,31 @@ fn is_denial(rule: &str) -> bool {
         Some(counted) => counted.splitn(4, ' ').last().unwrap_or_default(),
         None => rule,
     };
-    rule == "drop" || rule == "reject" || rule.starts_with("reject with ")
+    matches!(rule, "drop" | "reject" | r#"xt target "REJECT""#) || rule.starts_with("reject with ")
+}
+
+/// Judges plain iptables rules, to which `mill init` can't add its own. `None`: they lack nothing.
+pub(super) fn judge_iptables(rules: &InputRules, does_without_mesh: bool) -> Option<Finding> {
+    let mut ports = vec![(Protocol::Tcp, 80), (Protocol::Tcp, 443), (Protocol::Tcp, DEFAULT_PORT)];
+    ports.extend((!does_without_mesh).then_some((Protocol::Udp, mesh::PORT)));
+    ports.retain(|(protocol, port)| !rules.names_port(*protocol, *port));
+    let mut lacking: Vec<String> = ports.iter().map(|(_, port)| format!("port {port}")).collect();
+    let mut commands: Vec<String> =
+        ports.iter().map(|(protocol, port)| rules.command_to_open(*protocol, *port)).collect();
+    if !does_without_mesh && !rules.names_interface(mesh::INTERFACE) {
+        lacking.push(mesh::INTERFACE.to_owned());
+        commands.push(format!("iptables -I INPUT -i {} -j ACCEPT", mesh::INTERFACE));
+    }
+    if lacking.is_empty() || rules.is_of_ufw() {
+        return None;
+    }
+
+    let what = format!("denies incoming traffic by default, with no rule for {}", lacking.join(", "));
+    let fix = format!(
+        "run `{}`, and keep the rules for the next boot, for example in /etc/iptables/rules.v4",
+        commands.join("; ")
+    );
+    Some(Finding::warn(Check::Firewall, what, fix))
 }
 
 /// `does_without_mesh`: nodes send each other nothing by its interface.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mill_drivers::containerd::Containerd;
-use mill_drivers::datapath::{KernelDatapath, Mode};
+use mill_drivers::datapath::{InputRules, KernelDatapath, Mode};
 use mill_drivers::host::{self, Disk};
 use mill_drivers::sockets::{Listener, PortFilter, ProcSockets, Sockets as _};
 use mill_model::limits::MAPPED_PORTS;
@@ -51,6 +51,9 @@ pub(super) struct Host {
     pub(super) web_ports: Result<Vec<Listener>, String>,
     /// Treatment of packets from the mesh by the packet filter.
     pub(super) firewall: Firewall,
+    /// True if the node has an identity in a cluster.
+    pub(super) is_member: bool,
+    pub(super) iptables: Option<InputRules>,
     pub(super) private_mode: PrivateMode,
     /// True if this machine has a mesh of its own.
     pub(super) has_mesh: bool,
@@ -124,6 +127,8 @@ pub(super) async fn look(node: &Node) -> Host {
         mesh_port: listener(mesh::PORT, Protocol::Udp).await,
         web_ports: web_listeners().await,
         firewall: firewall::look().await,
+        is_member: node.data_dir.join("node.kdl").exists(),
+        iptables: InputRules::read().await,
         private_mode: private_mode::look().await,
         has_mesh: Path::new("/sys/class/net").join(mesh::INTERFACE).exists(),
         mapping: match &node.mode {

@@ -9,7 +9,7 @@ use super::{FirewallSpec, NetworkError, VETH_PREFIX, run};
 
 /// Built-in chains, each of which jumps to Mill's chain of the same name with this prefix.
 const CHAINS: [&str; 2] = ["INPUT", "FORWARD"];
-const PREFIX: &str = "MILL-";
+pub(super) const PREFIX: &str = "MILL-";
 
 /// Seconds to wait for another program's lock on the rules.
 const WAIT: &str = "--wait=5";

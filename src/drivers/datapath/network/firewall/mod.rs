@@ -9,6 +9,7 @@ mod firewalld;
 mod forwarding;
 mod forwarding6;
 mod guard;
+mod input;
 mod iptables;
 mod nftables;
 
@@ -23,6 +24,7 @@ use tracing::info;
 use self::firewalld::Firewalld;
 use self::forwarding6::Ipv6Forwarding;
 pub use self::guard::TableGuard;
+pub use self::input::InputRules;
 use super::VETH_PREFIX;
 use super::error::{NetworkError, at};
 use crate::files;
