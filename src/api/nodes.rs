@@ -251,3 +251,10 @@ impl Usage {
         }
     }
 }
+
+impl Node {
+    /// Returns its address for URLs and DNS records.
+    pub fn public_address(&self) -> IpAddr {
+        mill_model::node::public_address(&self.labels, self.advertise)
+    }
+}

@@ -1,6 +1,6 @@
 //! The CLI's memory of clusters: `~/.config/mill/contexts.json`, readable by its owner only.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, Write as _};
 #[cfg(unix)]
@@ -117,14 +117,18 @@ impl Context {
 
     /// Takes note of where the cluster's nodes are. They have the API at the same port.
     pub(crate) fn learn(&mut self, nodes: &[Node]) {
-        let Ok(Address { port, .. }) = self.url.parse() else { return };
-        let advertised =
-            nodes.iter().map(|node| node.advertise).filter(is_reachable).map(|host| host.to_string());
-        let of_ssh = nodes.iter().filter_map(|node| {
-            Some(self.ssh.get(&node.name)?.host.clone()).filter(|host| *host != node.advertise.to_string())
-        });
-        let urls = of_ssh.chain(advertised).map(|host| Address { host, port }.to_string());
-        self.others = urls.filter(|url| *url != self.url).collect();
+        let Ok(own) = self.url.parse::<Address>() else { return };
+        let logins = nodes.iter().filter_map(|node| self.ssh.get(&node.name));
+        let known = nodes.iter().map(Node::public_address).chain(nodes.iter().map(|node| node.advertise));
+        let hosts = logins
+            .clone()
+            .map(|login| login.host.clone())
+            .chain(known.filter(is_reachable).map(|host| host.to_string()));
+        let addresses: Vec<Address> = hosts.map(|host| Address { host, ..own.clone() }).collect();
+
+        let mut seen = BTreeSet::from([self.url.clone()]);
+        self.others =
+            addresses.iter().map(Address::to_string).filter(|url| seen.insert(url.clone())).collect();
     }
 }
 

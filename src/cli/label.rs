@@ -1,11 +1,12 @@
 //! `mill node label`
 
 use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
 
 use clap::Args;
 use mill_api::Api;
 use mill_api::nodes::LabelRequest;
-use mill_model::node::parse_label;
+use mill_model::node::{PUBLIC_ADDRESS, parse_label};
 use mill_model::{LabelName, LabelValue, Labels, NodeName};
 
 use super::connection::ConnectionArgs;
@@ -17,6 +18,8 @@ use super::ui::Ui;
 ///
 /// The `place` setting selects nodes by label. Running replicas aren't moved. Replicas waiting for a matching node
 /// are scheduled immediately.
+///
+/// For a node behind NAT, `public-address=203.0.113.7` sets the address in URLs and DNS advice.
 #[derive(Debug, Args)]
 pub(crate) struct LabelArgs {
     /// Name of the node
@@ -66,6 +69,12 @@ fn request(said: &[LabelChange]) -> Result<LabelRequest, CliError> {
 
 pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &LabelArgs) -> Result<(), CliError> {
     let node = api.label_node(&args.node, &request(&args.labels)?).await?;
+    if node.labels.get(PUBLIC_ADDRESS).is_some_and(|value| value.as_str().parse::<Ipv4Addr>().is_err()) {
+        ui.say(&format!(
+            "warning: `{PUBLIC_ADDRESS}` isn't an IPv4 address, so URLs show {}",
+            node.advertise
+        ))?;
+    }
     match (ui.json, node.labels.is_empty()) {
         (true, _) => ui.answer(&node, |_, _| String::new()),
         (false, true) => ui.say(&format!("{} has no labels", node.name)),

@@ -152,6 +152,14 @@ impl From<Roles> for String {
 /// Labels that users give to a node, by name: `zone=a`. `place` selects nodes by their labels.
 pub type Labels = BTreeMap<LabelName, LabelValue>;
 
+/// The label with the address at which clients reach a node behind NAT.
+pub const PUBLIC_ADDRESS: &str = "public-address";
+
+/// Returns the address of a node for URLs and DNS records.
+pub fn public_address(labels: &Labels, advertise: std::net::IpAddr) -> std::net::IpAddr {
+    labels.get(PUBLIC_ADDRESS).and_then(|value| value.as_str().parse().ok()).unwrap_or(advertise)
+}
+
 /// Error of parsing a label, a label name or a label value.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum LabelError {

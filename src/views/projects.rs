@@ -6,6 +6,7 @@ use mill_api::deploys::DeployState;
 use mill_api::projects::{HistoryEntry, Project, ProjectDeploy};
 use mill_fsm::{Cluster, DeployRecord, Outcome};
 use mill_model::external_address::external_addresses;
+use mill_model::node::public_address;
 use mill_model::{Commit, ImageRef, ProjectSpec, WorkloadName};
 
 use super::{count, deploys, millis};
@@ -17,7 +18,11 @@ pub fn projects(cluster: &Cluster) -> Vec<Project> {
 
 pub fn project(cluster: &Cluster, project: &mill_fsm::Project) -> Project {
     let current = current(project);
-    let node = cluster.nodes.values().next().map_or(Ipv4Addr::LOCALHOST.into(), |node| node.facts.advertise);
+    let node = cluster
+        .nodes
+        .values()
+        .next()
+        .map_or(Ipv4Addr::LOCALHOST.into(), |node| public_address(&node.labels, node.facts.advertise));
     Project {
         addresses: project
             .services

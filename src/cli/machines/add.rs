@@ -93,5 +93,6 @@ async fn join(
     if let Err(error) = api.revoke_token(token.info.name.as_str()).await {
         tracing::debug!(%error, "the join token is left to expire");
     }
-    joined
+    joined?;
+    super::public_address::record(ui, candidates).await
 }

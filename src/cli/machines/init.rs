@@ -9,7 +9,7 @@ use mill_local::ssh::{Destination, Input};
 use serde::Serialize;
 
 use super::setup::{self, Candidate, Identity, Invitation, JOIN_TOKEN_LIFE, SetupArgs};
-use super::{interruptible, login};
+use super::{interruptible, login, public_address};
 use crate::contexts::{self, Contexts};
 use crate::error::CliError;
 use crate::exit::Exit;
@@ -69,6 +69,7 @@ async fn form(
         login::revoke(&first.machine, &token).await;
         joined?;
     }
+    public_address::record(ui, candidates).await?;
     let login = login::log_in(candidates, token, cluster.context).await?;
     let answer = Answer { context: login.context, url: login.url, nodes: login.api.nodes().await?, shares };
     ui.answer(&answer, |answer, terminal| nodes::render(&answer.nodes, terminal))?;

@@ -107,6 +107,14 @@ impl Machine {
         SshLogin { destination: self.name().clone(), host: self.session.host_name().await }
     }
 
+    /// Returns the addresses at which this client reaches the machine directly.
+    pub(super) async fn direct_addresses(&self) -> Vec<IpAddr> {
+        if self.session.is_proxied().await {
+            return vec![];
+        }
+        mill_local::host::resolve(&self.session.host_name().await).await
+    }
+
     pub(super) fn disconnect(&self) {
         self.session.disconnect();
     }

@@ -12,6 +12,7 @@ pub(crate) mod init;
 mod install;
 mod login;
 mod machine;
+mod public_address;
 pub(crate) mod reboot;
 mod selection;
 mod setup;

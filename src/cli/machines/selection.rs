@@ -88,7 +88,7 @@ pub(super) async fn log_in(
 }
 
 fn destination(node: &Node, saved: Option<&Destination>, args: &SshArgs) -> Result<Destination, CliError> {
-    let destination = saved.cloned().map_or_else(|| format!("root@{}", node.advertise).parse(), Ok);
+    let destination = saved.cloned().map_or_else(|| format!("root@{}", node.public_address()).parse(), Ok);
     let destination = match &args.ssh_user {
         Some(user) => destination.and_then(|destination| destination.with_user(user)),
         None => destination,

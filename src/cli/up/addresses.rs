@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use mill_api::Api;
-use mill_api::nodes::NodeState;
+use mill_api::nodes::{Node, NodeState};
 use mill_api::routes::PortStatus;
 use mill_model::compose::Preview;
 use mill_model::external_address::{external_addresses, is_http};
@@ -33,7 +33,7 @@ pub(super) async fn show(
         };
         let best =
             nodes.iter().min_by_key(|node| (node.state == NodeState::Down, is_closed(&node.name), node.id));
-        best.map_or(Ipv4Addr::LOCALHOST.into(), |node| node.advertise)
+        best.map_or(Ipv4Addr::LOCALHOST.into(), Node::public_address)
     };
     let deployed = api.services().await?;
     let width = spec.services.iter().map(|service| service.name.as_str().len()).max().unwrap_or_default();

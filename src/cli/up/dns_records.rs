@@ -28,10 +28,10 @@ pub(crate) async fn check(
     let logins = invocation.connection().ssh_logins();
     let (mut suggested, mut known) = (vec![], BTreeSet::new());
     for node in api.nodes().await? {
-        // Behind NAT, a node advertises its private address, and SSH reaches the public one.
+        // A node that an earlier version has added behind NAT has no public address, but SSH reaches that.
         let public = match logins.get(&node.name) {
-            Some(login) => resolve(&login.host).await,
-            None => vec![],
+            Some(login) if node.public_address() == node.advertise => resolve(&login.host).await,
+            _ => vec![node.public_address()],
         };
         suggested.push(public.iter().copied().min().unwrap_or(node.advertise));
         known.extend(public.into_iter().chain([node.advertise]));

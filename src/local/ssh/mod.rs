@@ -107,12 +107,23 @@ impl Session {
 
     /// Returns the host name or address that the SSH configuration gives for the destination.
     pub async fn host_name(&self) -> String {
-        let mut command = tokio::process::Command::from(self.command(&["-G"]));
-        let output = command.stdin(Stdio::null()).kill_on_drop(true).output().await;
-        let settings =
-            output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
+        let settings = self.settings().await;
         let name = settings.lines().find_map(|line| line.strip_prefix("hostname "));
         name.unwrap_or(self.destination.host()).to_owned()
+    }
+
+    /// Returns true if the connection passes a jump host or another proxy, which may resolve the host name differently.
+    pub async fn is_proxied(&self) -> bool {
+        self.settings()
+            .await
+            .lines()
+            .any(|line| line.starts_with("proxyjump ") || line.starts_with("proxycommand "))
+    }
+
+    async fn settings(&self) -> String {
+        let mut command = tokio::process::Command::from(self.command(&["-G"]));
+        let output = command.stdin(Stdio::null()).kill_on_drop(true).output().await;
+        output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default()
     }
 
     /// Opens the shared connection with the user's terminal as stderr, where `ssh` asks for the touch of a hardware key,
