@@ -57,7 +57,7 @@ impl<O: NodeDrivers> Job for RemovalCheck<O> {
             |error: &dyn std::error::Error| JobError::because("the cluster's CA can't be read", error);
         let keys = home.keys().map_err(|error| unreadable(&error))?;
         let trust = Trust::from_pem(&keys.ca_certificate).map_err(|error| unreadable(&error))?;
-        let address = Address { host: host.to_string(), port: settings.listen.port() };
+        let address = Address::new(host.to_string(), settings.listen.port());
         let api = Api::remote_without_token(address, &trust).map_err(|error| unreadable(&error))?;
         // Silence is no failure. A pause would only delay the question to the next node.
         let Ok(Ok(member)) = timeout(timings.ask_deadline, api.member(identity.node)).await else {

@@ -107,6 +107,9 @@ impl<O: NodeDrivers> Node<O> {
             refused(format!("{error}")).hint("it is a node's address, such as 10.0.0.1:4400")
         })?;
         let trust = Trust::Pinned(request.token.ca);
+        if at.ssh.is_some() {
+            return Err(refused("nodes reach each other directly, not over SSH".to_owned()));
+        }
         Api::remote(at, request.token.clone(), &trust).map_err(|error| refused(error.to_string()))
     }
 

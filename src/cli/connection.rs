@@ -9,7 +9,7 @@ use clap::{Arg, Args};
 use mill_api::Token;
 use mill_api::client::{Address, Addresses, Api};
 use mill_api::nodes::Node;
-use mill_api::trust::Trust;
+
 use mill_local::host::CAN_BE_NODE;
 use mill_model::NodeName;
 
@@ -95,7 +95,8 @@ impl Connection<'_> {
     /// Returns true if the cluster is on another machine.
     pub(crate) fn is_remote(&self) -> bool {
         let Ok(ConnectionTarget::Remote { address, .. }) = self.way() else { return false };
-        address.host != "localhost" && !address.host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+        address.ssh.is_some()
+            || address.host != "localhost" && !address.host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
     }
 
     /// Returns true if an option or a variable chooses the cluster.
@@ -126,12 +127,7 @@ impl Connection<'_> {
             .hint("leave out `--socket` and MILL_SOCKET, and connect with `mill login https://HOST:4400`")),
             ConnectionTarget::Socket(path) => Ok(Api::local(path)),
             ConnectionTarget::Remote { address, others, token } => {
-                let trust = Trust::Pinned(token.ca);
-                Api::remote(Addresses::new(address, others), token, &trust).map_err(|error| {
-                    CliError::new(Exit::Failed, "TLS can't be set up")
-                        .source(&error)
-                        .hint("this is a defect of Mill: please report it")
-                })
+                crate::remote::connect(Addresses::new(address, others), &token, self.shell)
             }
         }
     }

@@ -124,7 +124,11 @@ impl Context {
             .clone()
             .map(|login| login.host.clone())
             .chain(known.filter(is_reachable).map(|host| host.to_string()));
-        let addresses: Vec<Address> = hosts.map(|host| Address { host, ..own.clone() }).collect();
+        let addresses: Vec<Address> = if own.ssh.is_some() {
+            logins.map(|login| Address::over_ssh(login.destination.clone(), own.port)).collect()
+        } else {
+            hosts.map(|host| Address::new(host, own.port)).collect()
+        };
 
         let mut seen = BTreeSet::from([self.url.clone()]);
         self.others =
@@ -193,10 +197,18 @@ impl Contexts {
     }
 }
 
+/// Creates the directory of the contexts, for its owner alone.
+pub(crate) fn create_directory(directory: &Path) -> io::Result<()> {
+    let mut builder = DirBuilder::new();
+    #[cfg(unix)]
+    builder.mode(0o700);
+    builder.recursive(true).create(directory)
+}
+
 /// Creates the directory of the contexts, and waits until no other command has locked it.
 #[cfg(unix)]
 fn lock(directory: &Path) -> io::Result<fs::File> {
-    DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+    create_directory(directory)?;
     let file = fs::File::open(directory)?;
     file.lock().map(|()| file)
 }
@@ -204,7 +216,7 @@ fn lock(directory: &Path) -> io::Result<fs::File> {
 /// Windows can't lock a directory. Files in a user's profile inherit permissions that keep other users out.
 #[cfg(windows)]
 fn lock(directory: &Path) -> io::Result<fs::File> {
-    DirBuilder::new().recursive(true).create(directory)?;
+    create_directory(directory)?;
     let file = fs::File::create(directory.join("contexts.lock"))?;
     file.lock().map(|()| file)
 }

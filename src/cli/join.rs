@@ -69,7 +69,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &JoinArg
         check_idle(&api.daemon().await.map_err(unanswered)?)?;
     }
     let request = JoinCluster {
-        at: args.at.authority(),
+        at: if args.at.ssh.is_some() { args.at.to_string() } else { args.at.authority() },
         token: token(ui, args)?,
         name: args.name.clone(),
         advertise: args.advertise,

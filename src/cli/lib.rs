@@ -66,6 +66,7 @@ mod readiness;
 mod rebalance;
 mod recover;
 mod registry;
+mod remote;
 mod restart;
 mod rollback;
 mod routes;

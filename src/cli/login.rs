@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use mill_api::client::{Address, Api};
+use mill_api::client::Address;
 use mill_api::token::TokenKind;
 use mill_api::tokens::Whoami;
-use mill_api::trust::Trust;
+
 use mill_api::{ClientError, Token};
 use serde::Serialize;
 
@@ -16,6 +16,7 @@ use super::contexts::{self, Context, Contexts};
 use super::error::CliError;
 use super::exit::Exit;
 use super::secret_input::SecretSource;
+use super::shell::Shell;
 use super::ui::{Terminal, Ui};
 
 /// Log in to a cluster and make it the current context
@@ -25,7 +26,7 @@ use super::ui::{Terminal, Ui};
 /// fallbacks for when URL is unreachable.
 #[derive(Debug, Args)]
 pub(crate) struct LoginArgs {
-    /// Address of the cluster's API: `https://10.0.0.1:4400`
+    /// Address of the cluster's API: `https://10.0.0.1:4400`, or `ssh://USER@HOST` if only SSH is open
     url: String,
 
     /// Name of the context (default: the node's name)
@@ -80,11 +81,7 @@ pub(crate) async fn login(ui: &mut Ui<'_>, args: &LoginArgs) -> Result<(), CliEr
     let (option, variable) = ("--token-file", "MILL_TOKEN");
     let wanted = SecretSource { what: "token", file: args.token_file.as_deref(), option, variable };
     let mut token = token(&wanted.get(ui)?)?;
-    let api = Api::remote(address, token.clone(), &Trust::Pinned(token.ca)).map_err(|error| {
-        CliError::new(Exit::Failed, "TLS can't be set up")
-            .source(&error)
-            .hint("this is a defect of Mill: please report it")
-    })?;
+    let api = crate::remote::connect(address, &token, &Shell::of_process())?;
     let who = api.whoami().await.map_err(|error| not_let_in(error, &url))?;
     let name = args.name.clone().unwrap_or_else(|| who.node.clone());
     // The cluster's CA may be another by now, and the one that the token carries trusted for a while only.

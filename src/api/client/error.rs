@@ -131,6 +131,9 @@ impl ClientError {
                     "start it with `systemctl start mill`, `mill daemon` or `mill dev`; `mill doctor` checks for other causes"
                 }
             },
+            Self::Connect { endpoint, .. } if endpoint.starts_with("ssh://") => {
+                "check that `ssh` can log in there, that its sshd allows TCP forwarding, and that the daemon runs"
+            }
             Self::Connect { .. } => {
                 "check that the daemon runs and the port is open; run `mill doctor` on the node"
             }

@@ -46,6 +46,12 @@ use crate::trust::{Trust, TrustError};
 use call::Request;
 use transport::Transport;
 
+/// Time for an SSH login, which may need a passphrase or the touch of a hardware key.
+const SSH_LOGIN: Duration = Duration::from_secs(45);
+
+/// Time after which the next node is tried over SSH. Each attempt may prompt.
+const SSH_NEXT_NODE: Duration = Duration::from_secs(10);
+
 /// A way to a cluster. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Api {
@@ -68,7 +74,14 @@ impl Api {
     /// The CA's certificate can't be used.
     pub fn remote(at: impl Into<Addresses>, token: Token, trust: &Trust) -> Result<Self, TrustError> {
         let config = Arc::new(trust.client_config()?);
-        Ok(Self::over(Transport::Tls { addresses: at.into(), token: Some(Box::new(token)), config }))
+        let addresses = at.into();
+        let mut timings = Timings::default();
+        if addresses.uses_ssh() {
+            timings.api_next_node = SSH_NEXT_NODE;
+            timings.api_connect_deadline += SSH_LOGIN;
+            timings.api_read_deadline += SSH_LOGIN;
+        }
+        Ok(Self::over(Transport::Tls { addresses, token: Some(Box::new(token)), config }).with_tempo(timings))
     }
 
     /// Creates a client without a token, for routes that need none.

@@ -5,11 +5,13 @@
 //! say anything of the cluster.
 
 use std::io;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use mill_local::ssh::Tunnel;
 use mill_model::Timings;
 use rustls::pki_types::ServerName;
 use rustls::{CertificateError, ClientConfig};
@@ -20,6 +22,7 @@ use tokio_rustls::client::TlsStream;
 
 use super::address::Address;
 use super::error::ClientError;
+use super::transport::Stream;
 use crate::trust::SERVER_NAME;
 
 /// Marker for "no node has answered yet".
@@ -33,6 +36,7 @@ pub struct Addresses {
     /// Index of the address to try first; 0 is `first`.
     current: AtomicUsize,
     answered: AtomicUsize,
+    ssh_sockets: Option<PathBuf>,
 }
 
 impl From<Address> for Addresses {
@@ -45,7 +49,23 @@ impl Addresses {
     /// `first`, and `others` for when that one doesn't answer.
     pub fn new(first: Address, mut others: Vec<Address>) -> Self {
         others.retain(|other| *other != first);
-        Self { first, others, current: AtomicUsize::new(0), answered: AtomicUsize::new(NOBODY) }
+        Self {
+            first,
+            others,
+            current: AtomicUsize::new(0),
+            answered: AtomicUsize::new(NOBODY),
+            ssh_sockets: None,
+        }
+    }
+
+    /// Lets connections over SSH share a login, by sockets in this private directory.
+    #[must_use]
+    pub fn sharing_ssh_in(self, ssh_sockets: Option<PathBuf>) -> Self {
+        Self { ssh_sockets, ..self }
+    }
+
+    pub fn uses_ssh(&self) -> bool {
+        self.first.ssh.is_some() || self.others.iter().any(|other| other.ssh.is_some())
     }
 
     pub(super) fn current(&self) -> &Address {
@@ -79,14 +99,16 @@ impl Addresses {
         &self,
         config: &Arc<ClientConfig>,
         timings: &Timings,
-    ) -> Result<TlsStream<TcpStream>, ClientError> {
+    ) -> Result<TlsStream<Box<dyn Stream>>, ClientError> {
         let (count, current) = (self.others.len() + 1, self.current.load(Relaxed));
         let mut waiting = (0..count).map(|step| (current + step) % count);
         let mut attempts = FuturesUnordered::new();
         let mut failed = None;
         loop {
             let next = waiting.next();
-            attempts.extend(next.map(|number| async move { (number, dial(self.at(number), config).await) }));
+            attempts.extend(next.map(|number| async move {
+                (number, dial(self.at(number), config, self.ssh_sockets.as_deref()).await)
+            }));
             let (number, outcome) = tokio::select! {
                 outcome = attempts.select_next_some() => outcome,
                 () = sleep(timings.api_next_node), if waiting.len() > 0 => continue,
@@ -118,11 +140,24 @@ impl Addresses {
     }
 }
 
-async fn dial(address: &Address, config: &Arc<ClientConfig>) -> Result<TlsStream<TcpStream>, ClientError> {
-    let unreachable = |source| ClientError::Connect { endpoint: address.to_string(), source };
-    let stream = TcpStream::connect((address.host.as_str(), address.port)).await.map_err(unreachable)?;
+async fn open(address: &Address, ssh_sockets: Option<&Path>) -> io::Result<Box<dyn Stream>> {
+    if let Some(destination) = &address.ssh {
+        return Ok(Box::new(Tunnel::open(destination, &address.authority(), ssh_sockets)?));
+    }
+
+    let stream = TcpStream::connect((address.host.as_str(), address.port)).await?;
     // Requests are single writes; waiting for more to send with them only costs time.
-    stream.set_nodelay(true).map_err(unreachable)?;
+    stream.set_nodelay(true)?;
+    Ok(Box::new(stream))
+}
+
+async fn dial(
+    address: &Address,
+    config: &Arc<ClientConfig>,
+    ssh_sockets: Option<&Path>,
+) -> Result<TlsStream<Box<dyn Stream>>, ClientError> {
+    let unreachable = |source| ClientError::Connect { endpoint: address.to_string(), source };
+    let stream = open(address, ssh_sockets).await.map_err(unreachable)?;
     let name = ServerName::try_from(SERVER_NAME)
         .map_err(|wrong| unreachable(io::Error::new(io::ErrorKind::InvalidInput, wrong)))?;
     let connected = TlsConnector::from(Arc::clone(config)).connect(name, stream).await;

@@ -1,25 +1,21 @@
 //! Logs this client in to a cluster that it has reached over SSH.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use mill_api::client::{Address, DEFAULT_PORT};
 use mill_api::nodes::Node;
 use mill_api::tokens::{CreatedToken, TokenInfo};
-use mill_api::trust::Trust;
+
 use mill_api::{Api, Token};
 use mill_local::ssh::Input;
 use mill_model::{NodeName, RoleName};
-use tokio::time::timeout;
 
 use super::machine::{Machine, is_same_cluster};
 use super::setup::Candidate;
 use crate::contexts::{self, Context, Contexts, SshLogin};
 use crate::error::CliError;
 use crate::exit::Exit;
-
-/// A firewall drops packets without an answer, and another address may work.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
+use crate::shell::Shell;
 
 pub(super) struct Login {
     pub(super) context: String,
@@ -78,6 +74,7 @@ pub(super) async fn ssh_logins(members: &[Candidate]) -> BTreeMap<NodeName, SshL
 }
 
 /// Returns the addresses to try: behind NAT only the one of SSH works, and behind a jump host perhaps only the advertised one.
+/// SSH itself comes last.
 async fn addresses(
     machine: &Machine,
     name: &NodeName,
@@ -89,7 +86,10 @@ async fn addresses(
     let port = setting.trim().parse().unwrap_or(DEFAULT_PORT);
     let advertised = nodes.iter().filter(|node| node.name == *name).map(|node| node.advertise.to_string());
     let hosts = logins.get(name).map(|login| login.host.clone()).into_iter().chain(advertised);
-    hosts.map(|host| Address { host, port }).collect()
+    hosts
+        .map(|host| Address::new(host, port))
+        .chain([Address::over_ssh(machine.name().clone(), port)])
+        .collect()
 }
 
 async fn new_context(
@@ -124,21 +124,19 @@ async fn connect(addresses: &[Address], token: &Token, nodes: &[Node]) -> Result
     let mut error =
         CliError::new(Exit::Unreachable, "the cluster runs, but this machine can't reach its API").hint(
             format!(
-                "allow TCP port {port} from here, also in your provider's firewall, and run the command again"
+                "allow TCP port {port} from here, also in your provider's firewall, or TCP forwarding in sshd, and run the command again"
             ),
         );
     for address in addresses {
-        let api = Api::remote(address.clone(), token.clone(), &Trust::Pinned(token.ca))
-            .map_err(|error| CliError::new(Exit::Failed, "TLS can't be set up").source(&error))?;
+        let api = crate::remote::connect(address.clone(), token, &Shell::of_process())?;
         let attempt = async {
             let is_admin = api.whoami().await?.role == RoleName::Admin;
             Ok::<_, CliError>(is_admin && is_same_cluster(&api.nodes().await?, nodes))
         };
-        error = match timeout(ATTEMPT_TIMEOUT, attempt).await {
-            Ok(Ok(true)) => return Ok((address.clone(), api)),
-            Ok(Ok(false)) => error.because(format!("{address} is another cluster")),
-            Ok(Err(cause)) => error.because(cause.in_a_line()),
-            Err(_) => error.because(format!("{address} doesn't answer")),
+        error = match attempt.await {
+            Ok(true) => return Ok((address.clone(), api)),
+            Ok(false) => error.because(format!("{address} is another cluster")),
+            Err(cause) => error.because(cause.in_a_line()),
         };
     }
     Err(error)

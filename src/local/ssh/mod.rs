@@ -6,6 +6,7 @@
 //!   the same to every login shell, and shows nothing in `ps` or in sudo's log.
 
 mod destination;
+mod tunnel;
 
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _};
@@ -19,6 +20,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::ChildStdin;
 
 pub use self::destination::{Destination, DestinationError};
+pub use self::tunnel::Tunnel;
 
 /// A script prints this line first. Everything before it comes from the user's shell profile.
 const MARKER: &str = "-- mill --";
@@ -162,18 +164,11 @@ impl Session {
     }
 
     fn socket(&self) -> Option<PathBuf> {
-        let path = self.directory.as_ref()?.path().join("ssh");
-        // `ssh` expands `%` and `$` in it.
-        path.to_str()
-            .is_some_and(|text| text.len() <= SOCKET_PATH_BYTES_MAX && !text.contains(['%', '$']))
-            .then_some(path)
+        usable_socket(self.directory.as_ref()?.path().join("ssh"))
     }
 
     fn command(&self, options: &[&str]) -> Command {
-        let mut command = Command::new("ssh");
-        command.args(OPTIONS).args(options).arg("-S").arg(self.socket().unwrap_or_else(|| "none".into()));
-        command.args(self.destination.arguments());
-        command
+        command(&self.destination, self.socket(), options)
     }
 }
 
@@ -181,6 +176,20 @@ impl Drop for Session {
     fn drop(&mut self) {
         self.disconnect();
     }
+}
+
+fn usable_socket(path: PathBuf) -> Option<PathBuf> {
+    // `ssh` expands `%` and `$` in it.
+    let is_usable =
+        path.to_str().is_some_and(|text| text.len() <= SOCKET_PATH_BYTES_MAX && !text.contains(['%', '$']));
+    (cfg!(unix) && is_usable).then_some(path)
+}
+
+fn command(destination: &Destination, socket: Option<PathBuf>, options: &[&str]) -> Command {
+    let mut command = Command::new("ssh");
+    command.args(OPTIONS).args(options).arg("-S").arg(socket.unwrap_or_else(|| "none".into()));
+    command.args(destination.arguments());
+    command
 }
 
 /// Wraps a script in braces, so that none of it runs if it is cut off.

@@ -71,7 +71,7 @@ impl Ca {
         let port = tcp.local_addr().unwrap().port();
         let listener = Tls { tcp, acceptor: TlsAcceptor::from(Arc::new(config)) };
         let served = tokio::spawn(async move { axum::serve(listener, router).await });
-        (Address { host: "127.0.0.1".into(), port }, served.abort_handle())
+        (Address::new("127.0.0.1".into(), port), served.abort_handle())
     }
 }
 
@@ -126,7 +126,7 @@ async fn the_cluster_is_known_by_its_ca_whatever_its_address() {
 
 /// Returns an address without a listener: port 1 is given to no program. Each number has another address.
 fn nobody(number: u8) -> Address {
-    Address { host: format!("127.0.0.{number}"), port: 1 }
+    Address::new(format!("127.0.0.{number}"), 1)
 }
 
 #[tokio::test]
@@ -137,7 +137,7 @@ async fn any_node_answers_for_those_that_are_gone_silent_or_anothers() {
     // The kernel accepts connections for this listener, but no data is ever sent.
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = silent.local_addr().unwrap().port();
-    let silent_at = Address { host: "127.0.0.1".into(), port };
+    let silent_at = Address::new("127.0.0.1".into(), port);
     for first in [nobody(1), silent_at, foreign] {
         let at = Addresses::new(first.clone(), vec![nobody(2), here.clone()]);
         let api = Api::remote(at, ca.token(1), &ca.pinned()).unwrap();
@@ -226,13 +226,13 @@ async fn a_wrong_token_is_refused_with_a_hint() {
 async fn a_port_that_nobody_serves_or_another_protocol_is_told_apart() {
     let ca = Ca::new();
     let closed = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = Address { host: "127.0.0.1".into(), port: closed.local_addr().unwrap().port() };
+    let address = Address::new("127.0.0.1".into(), closed.local_addr().unwrap().port());
     drop(closed);
     let error = ask(&address, ca.token(1), &ca.pinned()).await.unwrap_err();
     assert!(matches!(error, ClientError::Connect { .. }), "{error:?}");
 
     let plain = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = Address { host: "127.0.0.1".into(), port: plain.local_addr().unwrap().port() };
+    let address = Address::new("127.0.0.1".into(), plain.local_addr().unwrap().port());
     tokio::spawn(async move { axum::serve(plain, Router::new()).await });
     let error = ask(&address, ca.token(1), &ca.pinned()).await.unwrap_err();
     assert!(matches!(error, ClientError::NotTls { .. }), "{error:?}");
