@@ -9,6 +9,7 @@
 //! The jobs and the API read the same [`Observer`]. The functions here know no caller: the API decides who may see their results.
 
 pub(crate) mod container_paths;
+pub(crate) mod expiry;
 mod failover_check;
 mod load;
 mod load_history;

@@ -3,11 +3,12 @@
 use mill_api::status::{self, Problems};
 use mill_fsm::Cluster;
 use mill_model::problem::Problem;
-use mill_views::problems::seen_by;
+use mill_views::View;
+use mill_views::problems::{of_warning, seen_by};
 
 use super::observer::Observer;
 use super::shipping_tallies::shipping_warning;
-use super::{usage, volumes};
+use super::{expiry, usage, volumes};
 use crate::backend::Backend;
 
 pub(crate) async fn of_cluster<B: Backend>(observer: &Observer<B>, cluster: &Cluster) -> Problems {
@@ -19,10 +20,17 @@ pub(crate) async fn of_cluster<B: Backend>(observer: &Observer<B>, cluster: &Clu
     let names = cluster.nodes.values().map(|node| node.facts.name.clone());
     let silent_nodes =
         names.filter(|name| *name != here && others.iter().all(|(node, _)| node != name)).collect();
-    let mut problems = mill_views::problems::of_cluster(&observer.view(cluster), observer.now());
+    let mut problems = of_state(&observer.view(cluster));
     problems.extend(own.into_iter().chain(others.into_iter().flat_map(|(_, problems)| problems)));
     problems.sort_by_key(|problem| !problem.is_urgent);
     Problems { problems, silent_nodes }
+}
+
+/// Returns the problems that every node knows of.
+pub(crate) fn of_state(view: &View<'_>) -> Vec<Problem> {
+    let mut all = mill_views::problems::of_cluster(view, view.now);
+    all.extend(expiry::warnings(view.cluster, view.now).into_iter().map(of_warning));
+    all
 }
 
 /// Returns the problems that only this node knows of.

@@ -77,6 +77,12 @@ const NETWORK_OVERLAP: Advice = Advice::mend(
     "each of the shared addresses is reachable in only one of the two networks",
     "narrow the route, or choose another range with `mill settings container-network=RANGE` while no container runs in private mode",
 );
+const TOKEN_EXPIRES: Advice = Advice::mend(
+    "pipelines and other clients with this token will fail",
+    "find it in `mill token list`, replace it with one from `mill token create`, and revoke it",
+);
+const CA_EXPIRES: Advice =
+    Advice::mend("clients and nodes won't trust the cluster afterwards", "run `mill cert rotate-ca`");
 const DISK_FILLING: Advice = Advice::mend(
     "nothing is failing yet, but containers share the disk, and a single one can fill it",
     "`mill top --sort disk` shows disk usage; `disk \"10G\"` limits a service",
@@ -154,9 +160,13 @@ pub enum Alarm {
     ContainerPaths,
     /// A node has a route to addresses that the cluster uses.
     NetworkOverlap,
+    /// A token ends soon, or the CA that it was made with.
+    TokenExpires,
+    /// The cluster's CA ends soon.
+    CaExpires,
 }
 
-mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, StoreBackup, Store, Verification, Apart, Runtime, VolumeFull, VolumeCritical, VolumeMissing, VolumeDamaged, VolumeSetAside, VolumeWaits, VolumeStuck, Standby, VolumeUnconfirmed, VolumeDiverged, FileServer, Sealed, DiskFilling, DiskFull, PasswordExpires, ClockSet, Notification, Shipping, PublicDatabase, ContainerPaths, NetworkOverlap);
+mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, StoreBackup, Store, Verification, Apart, Runtime, VolumeFull, VolumeCritical, VolumeMissing, VolumeDamaged, VolumeSetAside, VolumeWaits, VolumeStuck, Standby, VolumeUnconfirmed, VolumeDiverged, FileServer, Sealed, DiskFilling, DiskFull, PasswordExpires, ClockSet, Notification, Shipping, PublicDatabase, ContainerPaths, NetworkOverlap, TokenExpires, CaExpires);
 
 impl Alarm {
     pub const fn as_str(self) -> &'static str {
@@ -191,6 +201,8 @@ impl Alarm {
             Self::ClockSet => "this node's clock was set",
             Self::Notification => "a notification can't be delivered",
             Self::PublicDatabase => "a database port is public",
+            Self::TokenExpires => "a token expires",
+            Self::CaExpires => "the cluster's CA expires",
             Self::ContainerPaths => "a path of the container network is blocked",
             Self::NetworkOverlap => "two networks overlap",
             Self::Shipping => "logs or traces can't be shipped",
@@ -229,6 +241,8 @@ impl Alarm {
             Self::Notification => "notification",
             Self::Shipping => "shipping",
             Self::PublicDatabase => "public_database",
+            Self::TokenExpires => "token_expires",
+            Self::CaExpires => "ca_expires",
             Self::ContainerPaths => "container_paths",
             Self::NetworkOverlap => "network_overlap",
         }
@@ -310,6 +324,8 @@ impl Alarm {
             Self::Sealed => seal::SEALED,
             Self::Notification => notify::UNDELIVERED,
             Self::PublicDatabase => PUBLIC_DATABASE,
+            Self::TokenExpires => TOKEN_EXPIRES,
+            Self::CaExpires => CA_EXPIRES,
             Self::ContainerPaths => CONTAINER_PATHS,
             Self::NetworkOverlap => NETWORK_OVERLAP,
             Self::Shipping => crate::shipping::UNSHIPPED,

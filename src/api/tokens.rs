@@ -68,6 +68,10 @@ pub struct TokenInfo {
     pub expires_at: Option<Timestamp>,
     /// True if the token has expired.
     pub expired: bool,
+    /// Time at which the cluster stops presenting the CA that the token was made with. Copies of the token fail then. A context
+    /// that is used before learns the new CA.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ca_expires_at: Option<Timestamp>,
     /// Number of machines that a join token still admits; absent if unlimited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub uses_left: Option<u32>,
@@ -221,6 +225,7 @@ mod tests {
     fn a_new_token_in_a_log_shows_no_secret() {
         let token = Token::new(crate::token::TokenKind::Api, [7; 20], Fingerprint::of(b"ca"));
         let info = TokenInfo {
+            ca_expires_at: None,
             grant: None,
             id: TokenId(2),
             name: "ci".parse().unwrap(),

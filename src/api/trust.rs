@@ -130,6 +130,14 @@ impl Trust {
     }
 }
 
+/// Returns the cluster's current CA if a verified chain shows that `known` is being retired.
+///
+/// A node sends its certificate, the current CA as each retiring one has signed it, the current CA, and the retiring ones.
+pub(crate) fn successor(chain: &[CertificateDer<'_>], known: Fingerprint) -> Option<Fingerprint> {
+    let (current, retiring) = chain.get(chain.len() / 2..)?.split_first()?;
+    retiring.iter().any(|old| Fingerprint::of(old) == known).then(|| Fingerprint::of(current))
+}
+
 /// Takes the CA from the server's own chain if it has the right fingerprint, then verifies as usual.
 #[derive(Debug)]
 struct PinnedCa {

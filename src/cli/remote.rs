@@ -1,10 +1,12 @@
 //! Creates the client of a cluster on other machines.
 
+use std::path::Path;
+
 use mill_api::Token;
 use mill_api::client::{Addresses, Api};
-use mill_api::trust::Trust;
+use mill_api::trust::{Fingerprint, Trust};
 
-use crate::contexts;
+use crate::contexts::{self, Contexts};
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::shell::Shell;
@@ -20,9 +22,26 @@ pub(crate) fn connect(at: impl Into<Addresses>, token: &Token, shell: &Shell) ->
         addresses = addresses.sharing_ssh_in(directory.map(ToOwned::to_owned));
     }
 
-    Api::remote(addresses, token.clone(), &Trust::Pinned(token.ca)).map_err(|error| {
+    let api = Api::remote(addresses, token.clone(), &Trust::Pinned(token.ca)).map_err(|error| {
         CliError::new(Exit::Failed, "TLS can't be set up")
             .source(&error)
             .hint("this is a defect of Mill: please report it")
-    })
+    })?;
+    if let Some(path) = contexts.filter(|path| path.exists()) {
+        let token = token.clone();
+        api.on_new_ca(move |ca| save_ca(&path, &token, ca));
+    }
+    Ok(api)
+}
+
+/// Lets the contexts with this token trust the cluster's new CA, so that they outlive the old one.
+fn save_ca(path: &Path, token: &Token, ca: Fingerprint) {
+    let saved = Contexts::change(path, |contexts| {
+        for context in contexts.contexts.values_mut().filter(|context| context.token == *token) {
+            context.token.ca = ca;
+        }
+    });
+    if let Err(error) = saved {
+        tracing::debug!(%error, "the new CA wasn't saved; the next command tries again");
+    }
 }

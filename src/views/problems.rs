@@ -63,7 +63,7 @@ fn down_node_hint(cluster: &Cluster, node: NodeId, name: &NodeName) -> String {
     }
 }
 
-fn of_warning(warning: Warning) -> Problem {
+pub fn of_warning(warning: Warning) -> Problem {
     Problem {
         kind: warning.alarm.kind().to_owned(),
         what: cut(warning.to_string(), PROBLEM_CHARS_MAX),

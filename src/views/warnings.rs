@@ -109,11 +109,6 @@ pub fn of_cluster(view: &View<'_>, now: Timestamp) -> Vec<Warning> {
     for node in &view.silent_runtimes {
         all.push(Warning::new(Alarm::Runtime, node, format!(": {node} gets no replicas")));
     }
-    let expiring = view.cluster.registries.iter().filter(|(_, login)| login.expires_soon(now));
-    for (host, at) in expiring.filter_map(|(host, login)| Some((host, login.expires_at()?))) {
-        let detail = format!(" at {at}: images of {host} can't be pulled then");
-        all.push(Warning::new(Alarm::PasswordExpires, host, detail));
-    }
     for (name, trouble) in
         view.cluster.receivers.iter().filter_map(|(name, it)| Some((name, it.trouble.as_ref()?)))
     {

@@ -8,6 +8,7 @@ use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
+use crate::monitor::expiry;
 
 pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
     router.serve(status::GET, status).serve(status::OPENAPI, openapi);
@@ -26,6 +27,7 @@ async fn status<B: Backend>(Call { server, caller, cluster, .. }: Call<B>) -> An
     let mut status =
         mill_views::status::status(&view, server.node_name(), &server.about.version, server.now());
     status.warnings.extend(servers.into_iter().chain(disks).chain(volumes).chain(shipping).chain(networks));
+    status.warnings.extend(expiry::warnings(&cluster, server.now()).iter().map(ToString::to_string));
     Ok(status)
 }
 

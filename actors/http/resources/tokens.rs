@@ -18,6 +18,7 @@ use mill_model::{Role, RoleName, Timestamp, TokenId, TokenName};
 use crate::backend::Backend;
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
+use crate::monitor::expiry;
 
 pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
     router
@@ -66,6 +67,7 @@ pub(super) fn info<B: Backend>(server: &Server<B>, token: &mill_fsm::Token) -> T
         created_by: token.created_by.clone(),
         expires_at: token.expires_at,
         expired: token.is_expired(server.now()),
+        ca_expires_at: expiry::end_of_ca(&server.cluster(), token),
         uses_left: token.uses_left,
         grant: (!token.grant.is_unlimited()).then(|| Grant::clone(&token.grant)),
         last_used: server.guard.last_used(token.id),

@@ -138,7 +138,7 @@ impl ClientError {
                 "check that the daemon runs and the port is open; run `mill doctor` on the node"
             }
             Self::Untrusted { .. } => {
-                "the address or the token belongs to another cluster, or the connection is intercepted: don't send the token elsewhere before this is clear"
+                "if a node was removed or the CA rotated since the token was made, its CA may have ended: run `mill token create` on a node, and use the new token. Otherwise this is another cluster, or the connection is intercepted"
             }
             Self::Clock { .. } => {
                 "is the clock right, here and on the node (`date`)? `mill cert list`, there, shows when certificates end"

@@ -19,7 +19,7 @@ mod transport;
 
 use std::any::Any;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -42,7 +42,7 @@ use crate::endpoint::{Answerer, Effect, EmptyAnswer, Endpoint, Events, Messages,
 use crate::logs::{self, LogChunk, LogLine, LogQuery};
 use crate::paths::{CONSISTENT, PathNames, with_word};
 use crate::token::Token;
-use crate::trust::{Trust, TrustError};
+use crate::trust::{Fingerprint, Trust, TrustError};
 use call::Request;
 use transport::Transport;
 
@@ -81,7 +81,13 @@ impl Api {
             timings.api_connect_deadline += SSH_LOGIN;
             timings.api_read_deadline += SSH_LOGIN;
         }
-        Ok(Self::over(Transport::Tls { addresses, token: Some(Box::new(token)), config }).with_tempo(timings))
+        Ok(Self::over(Transport::Tls {
+            addresses,
+            token: Some(Box::new(token)),
+            config,
+            on_new_ca: Mutex::default(),
+        })
+        .with_tempo(timings))
     }
 
     /// Creates a client without a token, for routes that need none.
@@ -90,7 +96,12 @@ impl Api {
     /// As [`Self::remote`].
     pub fn remote_without_token(address: Address, trust: &Trust) -> Result<Self, TrustError> {
         let config = Arc::new(trust.client_config()?);
-        Ok(Self::over(Transport::Tls { addresses: address.into(), token: None, config }))
+        Ok(Self::over(Transport::Tls {
+            addresses: address.into(),
+            token: None,
+            config,
+            on_new_ca: Mutex::default(),
+        }))
     }
 
     /// Creates a client for requests from node to node, over connections that `dial` makes. The header names the
@@ -116,6 +127,13 @@ impl Api {
     #[must_use]
     pub fn consistent(self) -> Self {
         Self { is_consistent: true, ..self }
+    }
+
+    /// Calls `notify` once if a node shows that the cluster has replaced the token's CA.
+    pub fn on_new_ca(&self, notify: impl FnOnce(Fingerprint) + Send + 'static) {
+        if let Transport::Tls { on_new_ca, .. } = &*self.transport {
+            *on_new_ca.lock().unwrap_or_else(PoisonError::into_inner) = Some(Box::new(notify));
+        }
     }
 
     /// With other durations.

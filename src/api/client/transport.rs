@@ -3,7 +3,7 @@
 use std::fmt;
 use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -18,13 +18,19 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use super::error::{ClientError, Disconnect};
 use super::tls::Addresses;
 use crate::token::Token;
+use crate::trust::{Fingerprint, successor};
 
 /// The way to a cluster.
 pub(super) enum Transport {
     /// The root-only socket.
     Socket { path: PathBuf },
     /// TLS, the cluster's CA pinned.
-    Tls { addresses: Addresses, token: Option<Box<Token>>, config: Arc<ClientConfig> },
+    Tls {
+        addresses: Addresses,
+        token: Option<Box<Token>>,
+        config: Arc<ClientConfig>,
+        on_new_ca: Mutex<Option<OnNewCa>>,
+    },
     /// Connection from node to node. The header names the original caller.
     Inside { name: String, dial: Dial, caller: (HeaderName, HeaderValue) },
 }
@@ -33,6 +39,9 @@ pub(super) enum Transport {
 pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
+
+/// Receives the fingerprint of the CA that replaces the one in the token.
+pub(super) type OnNewCa = Box<dyn FnOnce(Fingerprint) + Send>;
 
 pub type Dial = Arc<dyn Fn() -> BoxFuture<'static, io::Result<Box<dyn Stream>>> + Send + Sync>;
 
@@ -118,8 +127,15 @@ impl Transport {
                 let unreachable = |source| ClientError::Connect { endpoint: self.to_string(), source };
                 self.shake_hands(dial().await.map_err(unreachable)?).await
             }
-            Self::Tls { addresses, config, .. } => {
-                self.shake_hands(addresses.connect(config, timings).await?).await
+            Self::Tls { addresses, config, token, on_new_ca } => {
+                let stream = addresses.connect(config, timings).await?;
+                let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+                if let Some(current) = token.as_ref().and_then(|token| successor(chain, token.ca))
+                    && let Some(notify) = on_new_ca.lock().unwrap_or_else(PoisonError::into_inner).take()
+                {
+                    notify(current);
+                }
+                self.shake_hands(stream).await
             }
         }
     }

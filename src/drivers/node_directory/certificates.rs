@@ -29,7 +29,7 @@ pub(super) const CA_LIFE: Duration = Duration::from_secs(20 * 365 * 86_400);
 const LAST: Timestamp = Timestamp(253_370_764_800_000);
 
 /// Tolerance for a client's clock that is behind: one day, which covers a wrong time zone.
-const SLACK_MS: u64 = 86_400_000;
+pub(super) const SLACK_MS: u64 = 86_400_000;
 
 /// Node for which a certificate is issued.
 #[derive(Debug, Clone, Copy)]

@@ -59,6 +59,11 @@ impl Validity {
         now < self.from || now >= self.renewal()
     }
 
+    /// Returns the second in which a node has made the certificate. Its validity begins earlier, for clocks that are behind.
+    pub const fn made_at(&self) -> Timestamp {
+        Timestamp(self.from.0.saturating_add(super::certificates::SLACK_MS))
+    }
+
     /// Returns the time at which the certificate has to be renewed: after two thirds of its life.
     pub fn renewal(&self) -> Timestamp {
         self.from.after(self.until.since(self.from) / 3 * 2)

@@ -60,7 +60,7 @@ async fn page<B: Backend>(Call { server, cluster, .. }: Call<B>) -> Answer<Respo
     actors(&mut page, &[("daemon", daemon), ("plane", plane.ok())]);
     if view.role.is_leading {
         whole(&mut page, &view, &cluster);
-        found.extend(mill_views::problems::of_cluster(&view, server.now()));
+        found.extend(problems::of_state(&view));
     }
     problems(&mut page, &found);
     // A plane of an earlier version counts nothing.
