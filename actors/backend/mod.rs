@@ -64,6 +64,8 @@ pub struct DiskUse {
     pub volume_space: Option<DiskSpace>,
     /// Space that each alloc takes outside of its persistent volumes.
     pub allocs: BTreeMap<AllocId, Bytes>,
+    /// Space that each kind of data takes, such as logs or images.
+    pub shares: BTreeMap<String, Bytes>,
 }
 
 /// The node behind the API.

@@ -4,6 +4,7 @@
 //! Nothing is read while no user asks. Any number of viewers costs as much as one: all requests within
 //! [`mill_model::Timings::usage_shared_for`] of a reading share it, and only one reading runs at a time.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use mill_drivers::containers::{Containers as _, Usage};
 use mill_fsm::Cluster;
 use mill_model::limits::{DISK_FILLING_PERCENT, DISK_FULL_PERCENT};
 use mill_model::text::space;
-use mill_model::{ContainerName, NodeName, Resources};
+use mill_model::{Bytes, ContainerName, NodeName, Resources};
 use mill_views::View;
 use mill_views::warnings::Warning;
 use tokio::time::Instant;
@@ -38,6 +39,7 @@ fn add(top: &mut Top, other: &Top) {
     if let Some((node, told)) = top.nodes.iter_mut().find(|node| node.name == other.node).zip(told) {
         (node.at_us, node.disk, node.volume_disk) = (told.at_us, told.disk, told.volume_disk);
         node.counts_requests = told.counts_requests;
+        node.disk_shares.clone_from(&told.disk_shares);
     }
     let told: BTreeMap<_, _> = other.allocs.iter().map(|alloc| (&alloc.id, alloc)).collect();
     for alloc in &mut top.allocs {
@@ -53,7 +55,16 @@ fn add(top: &mut Top, other: &Top) {
 /// Warns of this node's disks. The warnings name no alloc, which might be of a project that the reader doesn't see.
 pub(crate) async fn own_disk_warnings<B: Backend>(observer: &Observer<B>) -> Vec<Warning> {
     let disk = fresh(observer).await.disk;
-    disk_warnings(&observer.node_name(), [disk.space, disk.volume_space], "")
+    disk_warnings(&observer.node_name(), [disk.space, disk.volume_space], &ranking(&disk.shares))
+}
+
+/// Lists the kinds of data on a disk, the largest first.
+pub(crate) fn ranking(shares: &BTreeMap<String, Bytes>) -> String {
+    let mut shares: Vec<_> = shares.iter().filter(|(_, bytes)| bytes.0 > 0).collect();
+    shares.sort_by_key(|(_, bytes)| Reverse(**bytes));
+    let words: Vec<String> =
+        shares.iter().map(|(kind, bytes)| format!("{kind} {}", space(bytes.0))).collect();
+    if words.is_empty() { String::new() } else { format!(" ({})", words.join(", ")) }
 }
 
 const fn alarm(percent: u64) -> Option<Alarm> {
@@ -105,6 +116,7 @@ fn own<B: Backend>(observer: &Observer<B>, cluster: &Cluster, look: &TimedUsage)
         at_us: (node.facts.name == here && problem.is_none()).then_some(at_us),
         disk: look.disk.space.filter(|_| node.facts.name == here),
         volume_disk: look.disk.volume_space.filter(|_| node.facts.name == here),
+        disk_shares: if node.facts.name == here { look.disk.shares.clone() } else { BTreeMap::new() },
         counts_requests: node.facts.name == here && look.requests.is_some(),
     });
     let mut nodes: Vec<TopNode> = nodes.collect();

@@ -25,6 +25,7 @@ impl<O: NodeDrivers> Node<O> {
             was: self.args.home.was(),
         };
         let backend = NodeBackend {
+            disk_survey: Arc::default(),
             outside: self.args.outside.clone(),
             doctor: Arc::clone(&self.args.doctor),
             root: ctx.address(),

@@ -1,7 +1,5 @@
 //! Answers the API requests that need the node itself and not only the replicated state.
 
-use std::collections::BTreeMap;
-use std::path::Path;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,10 +9,8 @@ use mill_api::daemon::{InitRequest, Initialized};
 use mill_api::doctor::Finding;
 use mill_api::join::{JoinCluster, JoinedCluster};
 use mill_api::recovery::{Restoration, RestoreRequest};
-use mill_api::top::DiskSpace;
 use mill_api::{ApiError, Code};
 use mill_drivers::clock::Clock as _;
-use mill_drivers::containers::Containers as _;
 use mill_drivers::datapath::{Datapath as _, Mode};
 use mill_drivers::datapath::{InputRules, PathReport, PathTargets};
 use mill_drivers::host;
@@ -24,11 +20,11 @@ use mill_drivers::node_directory::{ClusterKeys, NodeDirectory};
 use mill_drivers::node_drivers::{Drivers, NodeDrivers};
 use mill_drivers::random::Random as _;
 use mill_drivers::seal::Seal as _;
-use mill_drivers::volumes::{self, EphemeralVolumes as _, VolumeStatus, Volumes as _};
+use mill_drivers::volumes::{VolumeStatus, Volumes as _};
 use mill_fsm::Command;
 use mill_model::isolation::RefusedAttempts;
 use mill_model::traffic::{IngressTraffic, RequestSpan};
-use mill_model::{Bytes, Ipv4Net, Timestamp, VolumeId, Workload};
+use mill_model::{Ipv4Net, Timestamp, VolumeId, Workload};
 use mill_rpc::v1;
 use mill_rpc::v1::plane_client::PlaneClient;
 use mill_views::LocalStatus;
@@ -36,6 +32,7 @@ use mill_views::LocalStatus;
 use tonic::transport::{Channel, Endpoint};
 
 use super::Msg;
+use super::disk_use;
 use crate::backend::{Backend, DiskUse, pulling};
 use crate::gossip::{PeerHealth, pairs_apart};
 use crate::introspect;
@@ -53,6 +50,7 @@ pub type Doctor = Arc<dyn Fn() -> BoxFuture<'static, Vec<Finding>> + Send + Sync
 pub struct NodeBackend<O> {
     pub(super) outside: O,
     pub(super) doctor: Doctor,
+    pub(super) disk_survey: Arc<host::DiskSurvey>,
     pub(super) root: Address<Msg>,
     pub(super) home: Arc<NodeDirectory>,
     /// The daemon's tree.
@@ -278,21 +276,7 @@ impl<O: NodeDrivers> Backend for NodeBackend<O> {
     }
 
     async fn disk_use(&self) -> DiskUse {
-        let drivers = self.outside.drivers();
-        let mut allocs = drivers.scratch().used().await.unwrap_or_else(|error| {
-            tracing::debug!(%error, "the disk use of ephemeral volumes can't be read");
-            BTreeMap::new()
-        });
-        for (container, layer) in drivers.containers().disk_use().await {
-            let used = allocs.entry(container.alloc).or_default();
-            *used = Bytes(used.0.saturating_add(layer.0));
-        }
-        let space = |path: &Path| {
-            let disk = host::disk(path)?;
-            Some(DiskSpace { used: Bytes(disk.size.0.saturating_sub(disk.free.0)), size: disk.size })
-        };
-        let home = self.home.path();
-        DiskUse { space: space(home), volume_space: space(&home.join(volumes::DIRECTORY)), allocs }
+        disk_use::measure(self.outside.drivers(), self.home.path(), &self.disk_survey).await
     }
 
     async fn volume_status(&self, volume: &VolumeId) -> Option<VolumeStatus> {

@@ -13,6 +13,7 @@
 mod api;
 pub mod backend;
 mod decommission;
+mod disk_use;
 mod init;
 mod join;
 mod member_actors;

@@ -77,6 +77,11 @@ const NETWORK_OVERLAP: Advice = Advice::mend(
     "each of the shared addresses is reachable in only one of the two networks",
     "narrow the route, or choose another range with `mill settings container-network=RANGE` while no container runs in private mode",
 );
+const PASSWORD_EXPIRES: Advice = Advice::mend(
+    "after the password expires, nodes can't pull images from that registry, for example to replace a replica",
+    "run `mill registry login HOST` with a new password. Or set `credential-helpers` in \
+     /etc/mill/node.kdl so that each node renews its credentials, then run `mill registry logout HOST`",
+);
 const TOKEN_EXPIRES: Advice = Advice::mend(
     "pipelines and other clients with this token will fail",
     "find it in `mill token list`, replace it with one from `mill token create`, and revoke it",
@@ -85,12 +90,12 @@ const CA_EXPIRES: Advice =
     Advice::mend("clients and nodes won't trust the cluster afterwards", "run `mill cert rotate-ca`");
 const DISK_FILLING: Advice = Advice::mend(
     "nothing is failing yet, but containers share the disk, and a single one can fill it",
-    "`mill top --sort disk` shows disk usage; `disk \"10G\"` limits a service",
+    "`mill volume list` shows the volumes, and `mill top --sort disk` the layers; `disk \"10G\"` limits a service",
 );
 
 const DISK_FULL: Advice = Advice::mend(
     "once the disk is full, programs on the node can't write, their logs are dropped, and no containers start",
-    "stop or restart the service that uses the most space, which deletes its writable layer unless `keep-writes` is on, and give it a `disk` limit",
+    "enlarge the disk, or reduce the largest part that the warning names. For layers, restart the service with the largest, which deletes it unless `keep-writes` is on, and give it a `disk` limit",
 );
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -331,11 +336,7 @@ impl Alarm {
             Self::Shipping => crate::shipping::UNSHIPPED,
             Self::DiskFilling => DISK_FILLING,
             Self::DiskFull => DISK_FULL,
-            Self::PasswordExpires => Advice::mend(
-                "after the password expires, nodes can't pull images from that registry, for example to replace a replica",
-                "run `mill registry login HOST` with a new password. Or set `credential-helpers` in \
-                 /etc/mill/node.kdl so that each node renews its credentials, then run `mill registry logout HOST`",
-            ),
+            Self::PasswordExpires => PASSWORD_EXPIRES,
             Self::ClockSet => Advice::mend(
                 "deadlines and failure detection aren't affected; expiry and retention use the new time, but never move backwards",
                 "check with `timedatectl` that time synchronization is on; the warning clears after a day",

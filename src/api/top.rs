@@ -61,6 +61,9 @@ pub struct TopNode {
     /// The disk that holds its persistent volumes, which is mostly the same. Absent if the node doesn't say.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volume_disk: Option<DiskSpace>,
+    /// The space that `volumes`, `logs`, `images`, `layers` and `other` files take of `disk`. It is measured once the disk fills up.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub disk_shares: BTreeMap<String, Bytes>,
     /// True if the allocs' `requests` have those that came in at this node.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub counts_requests: bool,

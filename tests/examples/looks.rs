@@ -100,6 +100,7 @@ fn answer(seen: impl Iterator<Item = Usage>) -> Outcome<Top> {
         at_us: 0,
         problem: None,
         nodes: vec![TopNode {
+            disk_shares: [].into(),
             counts_requests: false,
             name: node.clone(),
             state: NodeState::Ready,

@@ -40,10 +40,13 @@ pub(super) async fn disk_warnings<B: Backend>(
 ) -> Vec<String> {
     let top = whole(server, cluster, caller).await;
     let of_node = |node: &TopNode| {
-        let taken = |alloc: &TopAlloc| Some((alloc.disk.filter(|bytes| bytes.0 > 0)?, alloc.id.clone()));
+        // A smaller one isn't the cause.
+        let least = node.disk.map_or(0, |disk| disk.used.0 / 20);
+        let taken = |alloc: &TopAlloc| Some((alloc.disk.filter(|bytes| bytes.0 > least)?, alloc.id.clone()));
         let most = top.allocs.iter().filter(|alloc| alloc.node == node.name).filter_map(taken).max();
         let most = most.map(|(bytes, id)| format!("; of its allocs {id} takes most, {}", human(bytes)));
-        usage::disk_warnings(&node.name, [node.disk, node.volume_disk], &most.unwrap_or_default())
+        let causes = usage::ranking(&node.disk_shares) + &most.unwrap_or_default();
+        usage::disk_warnings(&node.name, [node.disk, node.volume_disk], &causes)
     };
     top.nodes.iter().flat_map(of_node).map(|warning| warning.to_string()).collect()
 }

@@ -343,10 +343,13 @@ async fn a_disk_that_fills_up_is_warned_of_with_the_alloc_that_takes_most() {
     {
         let space = DiskSpace { used: Bytes(percent << 30), size: Bytes(100 << 30) };
         let allocs = [(ids[0].clone(), Bytes(1 << 20)), (ids[1].clone(), Bytes(70 << 30))].into();
-        room.fake.disk_holds(DiskUse { space: Some(space), volume_space: Some(space), allocs });
+        let shares = [("images", 4), ("layers", 70), ("logs", 0)]
+            .map(|(kind, size)| (kind.to_owned(), Bytes(size << 30)))
+            .into();
+        room.fake.disk_holds(DiskUse { space: Some(space), volume_space: Some(space), allocs, shares });
         let warnings = api.status().await.unwrap().warnings;
         let wanted = alarm.map(|alarm| {
-            format!("a node's disk is {alarm}: node-1 has used {percent} % of 100G; of its allocs {} takes most, 70G", ids[1])
+            format!("a node's disk is {alarm}: node-1 has used {percent} % of 100G (layers 70G, images 4G); of its allocs {} takes most, 70G", ids[1])
         });
         assert_eq!(warnings, wanted.into_iter().collect::<Vec<_>>());
         assert_eq!(api.top().await.unwrap().nodes[0].disk, Some(space));

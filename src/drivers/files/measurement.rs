@@ -59,14 +59,18 @@ impl<T: Clone + Send + Sync + 'static> Measurement<T> {
     }
 }
 
-/// Returns the disk space of a directory with all that is in it. What is removed meanwhile isn't counted.
+/// Returns the disk space of a directory with all that is in it, but without the file systems that are mounted below it.
 pub(crate) fn tree_bytes(directory: &Path) -> u64 {
+    let device = directory.metadata().map(|data| data.dev()).ok();
     let mut linked = BTreeSet::new();
     let mut bytes = 0;
     let mut directories: Vec<PathBuf> = vec![directory.to_owned()];
     while let Some(directory) = directories.pop() {
         for entry in std::fs::read_dir(&directory).into_iter().flatten().flatten() {
             let Ok(data) = entry.metadata() else { continue };
+            if data.is_dir() && Some(data.dev()) != device {
+                continue;
+            }
             if data.is_dir() {
                 directories.push(entry.path());
             }
