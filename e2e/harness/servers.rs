@@ -46,7 +46,7 @@ impl Servers {
         };
         let all = (0..count).map(start).collect::<Result<_, _>>()?;
         let ssh_log = folder.join("ssh.log");
-        let path = format!("{}:/usr/bin:/bin", write_ssh(&folder, base, &ssh_log)?.display());
+        let path = format!("{}:/usr/bin:/bin", write_ssh(&folder, &[base], &ssh_log)?.display());
         let laptop = machine.mill.of_another(&machine.folder.join("laptop"))?.with_env("PATH", &path);
         // A client that is killed leaves the sockets of its connections. `/run` ends with the scenario.
         let laptop = laptop.with_env("TMPDIR", "/run");
@@ -103,9 +103,11 @@ fn provision(server: &SystemdMachine, public_key: &str, registry: &Registry) -> 
 }
 
 /// Writes an `ssh` that logs its arguments and uses the scenario's configuration. Returns its directory.
-fn write_ssh(folder: &Path, base: &Path, log: &Path) -> Result<PathBuf, Failed> {
-    let host_key =
-        fs::read_to_string(base.join("etc/ssh/ssh_host_ed25519_key.pub")).or_fail("the host key")?;
+pub(super) fn write_ssh(folder: &Path, roots: &[&Path], log: &Path) -> Result<PathBuf, Failed> {
+    let entry = |root: &&Path| {
+        fs::read_to_string(root.join("etc/ssh/ssh_host_ed25519_key.pub")).map(|key| format!("* {key}"))
+    };
+    let known_hosts: String = roots.iter().map(entry).collect::<Result<_, _>>().or_fail("a host key")?;
     let (bin, at) = (folder.join("bin"), folder.display());
     fs::create_dir_all(&bin).or_fail(bin.display())?;
     let config = format!(
@@ -116,9 +118,7 @@ fn write_ssh(folder: &Path, base: &Path, log: &Path) -> Result<PathBuf, Failed> 
     );
     let script =
         format!("#!/bin/sh\necho \"$@\" >>{}\nexec /usr/bin/ssh -F {at}/config \"$@\"\n", log.display());
-    for (name, text) in
-        [("config", config), ("known_hosts", format!("10.77.0.* {host_key}")), ("bin/ssh", script)]
-    {
+    for (name, text) in [("config", config), ("known_hosts", known_hosts), ("bin/ssh", script)] {
         fs::write(folder.join(name), text).or_fail(name)?;
     }
     fs::set_permissions(bin.join("ssh"), fs::Permissions::from_mode(0o755)).or_fail("the laptop's ssh")?;

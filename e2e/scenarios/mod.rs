@@ -14,6 +14,8 @@ mod bad_day;
 mod bad_registries;
 mod bad_versions;
 mod base_images;
+mod behind_nat;
+mod ca_ends;
 mod canaries;
 mod checks;
 mod clean;
@@ -141,6 +143,7 @@ pub const FURTHER: &[Scenario] = &[
     over_ssh::OVER_SSH,
     plain_reboot::PLAIN_REBOOT,
     transfers::UNDER_LOAD,
+    behind_nat::BEHIND_NAT,
     standbys::SHOP_FAILS_OVER,
     compose::THREE,
     bad_versions::ROLL_BACK,
@@ -161,6 +164,11 @@ pub const FURTHER: &[Scenario] = &[
     private_network::MODES,
     private_network::CLUSTERED_ON_ONE,
     private_network::CLIENT_RULES_ON_ONE,
+    private_network::NARROW,
+    private_network::OVERLAPPING,
+    private_network::IPV6_ONLY,
+    private_network::REJECTING,
+    ca_ends::CA_ENDS,
     shop::SHOP,
     volumes::POSTGRES,
     random_kills::DAEMON,
@@ -232,7 +240,8 @@ pub const FURTHER: &[Scenario] = &[
 
 /// Paths of the product, each with the scenarios that test it.
 pub const AREAS: &[(&[&str], &[Scenario])] = &[
-    (&["src/cli/machines/"], &[over_ssh::OVER_SSH]),
+    (&["src/cli/machines/"], &[over_ssh::OVER_SSH, behind_nat::BEHIND_NAT]),
+    (&["actors/keys/", "actors/monitor/expiry.rs", "src/api/client/"], &[ca_ends::CA_ENDS]),
     (
         &["src/cli/project/", "src/compose/", "src/fsm/storage.rs"],
         &[
@@ -282,6 +291,10 @@ pub const AREAS: &[(&[&str], &[Scenario])] = &[
             private_network::MODES,
             private_network::CLIENT_RULES,
             mapped::PORTS,
+            private_network::NARROW,
+            private_network::OVERLAPPING,
+            private_network::IPV6_ONLY,
+            private_network::REJECTING,
             addresses::ADDRESSES,
             neighbours::NEIGHBOURS,
             mapped::NO_BPF,

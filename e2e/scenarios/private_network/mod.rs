@@ -8,6 +8,7 @@ mod lifecycle;
 mod modes;
 mod neighbours;
 mod outside;
+mod rented;
 
 use std::fs;
 
@@ -24,6 +25,7 @@ pub(super) use client_rules::{CLIENT_RULES, CLIENT_RULES_ON_ONE};
 pub(super) use clustered::{CLUSTERED, CLUSTERED_ON_ONE};
 pub(super) use development::DEVELOPMENT;
 pub(super) use modes::MODES;
+pub(super) use rented::{IPV6_ONLY, NARROW, OVERLAPPING, REJECTING};
 
 pub(super) const THREE: Scenario =
     Scenario { name: "private_network", setup: ScenarioSetup::Machine(|machine| run(machine, 3, &[])) };
