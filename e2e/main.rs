@@ -10,7 +10,8 @@ use mill_e2e::harness::rotation::Results;
 use mill_e2e::harness::runner::{self, Parallelism, Setup};
 use mill_e2e::harness::{Context as _, Failed, containerd, images, namespaces};
 use mill_e2e::scenarios::{
-    APPLICATIONS, CORE, FURTHER, NFS, ON_DOCKER, Scenario, ScenarioSetup, has_docker_compose,
+    APPLICATIONS, CORE, FURTHER, NFS, ON_DOCKER, ON_STOCK_SERVERS, Scenario, ScenarioSetup,
+    has_docker_compose,
 };
 
 const USAGE: &str = "\
@@ -40,7 +41,9 @@ fn main() -> ExitCode {
         Some(namespaces::INIT) => namespaces::init(rest).map(ExitCode::from),
         Some(namespaces::PLAY) => runner::play(rest).map(|()| ExitCode::SUCCESS),
         Some("list") => list(),
-        Some("run") => run(rest, &[CORE, FURTHER, APPLICATIONS, ON_DOCKER], Parallelism::Shared),
+        Some("run") => {
+            run(rest, &[CORE, FURTHER, APPLICATIONS, ON_DOCKER, ON_STOCK_SERVERS], Parallelism::Shared)
+        }
         Some("bench") => run(rest, &[BENCHES], Parallelism::Alone),
         Some("images") => push_images(rest),
         _ => Err(Failed::because(format!("usage:\n{USAGE}"))),
@@ -56,6 +59,7 @@ fn list() -> Result<ExitCode, Failed> {
         ("core set:", CORE),
         ("in turns:", FURTHER),
         ("real applications:", APPLICATIONS),
+        ("virtual servers:", ON_STOCK_SERVERS),
         ("on Docker:", ON_DOCKER),
     ] {
         writeln!(io::stdout(), "{heading}").or_fail("stdout")?;
@@ -83,6 +87,8 @@ fn run(args: &[String], known: &[&'static [Scenario]], parallelism: Parallelism)
     if options.names.is_empty() || options.names == ["all"] {
         let lacks_requirement = |scenario: &mut &Scenario| match scenario.setup {
             ScenarioSetup::Older(commit, _) => setup.release(commit).is_none(),
+            // Its emulated machines need the cores to themselves.
+            ScenarioSetup::Stock(_) => true,
             _ => scenario.name == NFS.name && !options.vm,
         };
         for Scenario { name, .. } in scenarios.extract_if(.., lacks_requirement) {

@@ -34,6 +34,7 @@ pub mod running;
 pub mod search;
 pub mod servers;
 pub mod steady_client;
+pub mod stock;
 pub mod store;
 pub mod systemd_machine;
 pub mod terminal;

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use super::registry::Registry;
 use super::servers::Servers;
+use super::stock::{self, StockServers};
 use super::tool::Tool;
 use super::until::let_pass;
 use super::{
@@ -19,7 +20,7 @@ use super::{
     systemd_machine, vm,
 };
 use crate::bench::BENCHES;
-use crate::scenarios::{APPLICATIONS, CORE, FURTHER, ON_DOCKER, Scenario, ScenarioSetup};
+use crate::scenarios::{APPLICATIONS, CORE, FURTHER, ON_DOCKER, ON_STOCK_SERVERS, Scenario, ScenarioSetup};
 
 /// Lines of each log that are shown of a scenario that failed.
 const LINES_SHOWN: usize = 40;
@@ -151,7 +152,10 @@ pub fn run(
         scenarios.iter().any(|scenario| matches!(scenario.setup, ScenarioSetup::Application(_)));
     let applications =
         if needs_applications { prepare_applications(setup, &storage)? } else { PathBuf::new() };
-    let materials = Materials { storage, applications, base, deb: setup.deb.clone().unwrap_or_default() };
+    let needs_stock = scenarios.iter().any(|scenario| matches!(scenario.setup, ScenarioSetup::Stock(_)));
+    let stock = if needs_stock { stock::prepare(&setup.folder)? } else { PathBuf::new() };
+    let materials =
+        Materials { storage, applications, base, stock, deb: setup.deb.clone().unwrap_or_default() };
     drop(lock);
     let run = setup.folder.join(format!("run-{}", std::process::id()));
     let shared = Mutex::new((Tally::default(), out));
@@ -276,6 +280,8 @@ struct Materials {
     applications: PathBuf,
     /// A Debian, for whole machines.
     base: PathBuf,
+    /// The images of virtual servers.
+    stock: PathBuf,
     /// Mill's package, for the same.
     deb: PathBuf,
 }
@@ -306,7 +312,11 @@ fn run_one(setup: &Setup, scenario: &Scenario, folder: &Path, materials: &Materi
         text(mill)?,
         text(storage)?,
         if setup.long { "long" } else { "short" }.to_owned(),
-        text(&materials.base)?,
+        text(if matches!(scenario.setup, ScenarioSetup::Stock(_)) {
+            &materials.stock
+        } else {
+            &materials.base
+        })?,
         text(&materials.deb)?,
         text(&older)?,
     ];
@@ -332,12 +342,18 @@ pub fn play(args: &[String]) -> Result<(), Failed> {
     let [name, folder, mill, storage, length, base, deb, older] = args else {
         return Err(Failed::because(format!("not the arguments of a scenario: {args:?}")));
     };
-    let mut known = CORE.iter().chain(FURTHER).chain(ON_DOCKER).chain(APPLICATIONS).chain(BENCHES);
+    let mut known = CORE
+        .iter()
+        .chain(FURTHER)
+        .chain(ON_DOCKER)
+        .chain(APPLICATIONS)
+        .chain(ON_STOCK_SERVERS)
+        .chain(BENCHES);
     let scenario =
         known.find(|scenario| scenario.name == name).or_fail(format_args!("no scenario `{name}`"))?;
     let mut machine =
         Machine::start(Path::new(folder), Path::new(storage), Path::new(mill), length == "long")?;
-    if !machine.long {
+    if !machine.long && !matches!(scenario.setup, ScenarioSetup::Stock(_)) {
         thread::spawn(|| {
             let_pass(SCENARIO_TIMEOUT);
             let _ = writeln!(std::io::stderr(), "the scenario didn't finish within {SCENARIO_TIMEOUT:?}");
@@ -354,6 +370,7 @@ pub fn play(args: &[String]) -> Result<(), Failed> {
         ScenarioSetup::Servers(play) => {
             play(&machine, Servers::start(&machine, Path::new(base), 3)?, Path::new(deb))
         }
+        ScenarioSetup::Stock(play) => play(StockServers::start(&machine, Path::new(base))?, Path::new(deb)),
         ScenarioSetup::Booted(play) => {
             play(&machine, SystemdMachine::start(Path::new(folder), Path::new(base))?, Path::new(deb))
         }

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use crate::harness::servers::Servers;
+use crate::harness::stock::StockServers;
 use crate::harness::{Failed, Machine, SystemdMachine, World};
 
 mod access;
@@ -65,6 +66,7 @@ mod secrets;
 mod shipping;
 mod shop;
 mod standbys;
+mod stock_debian;
 mod stolen;
 mod systemd;
 mod task_input;
@@ -78,6 +80,7 @@ mod volumes;
 
 pub use like_docker::{APPLICATIONS, ON_DOCKER, has_docker_compose};
 pub use nfs::NFS;
+pub use stock_debian::ON_STOCK_SERVERS;
 
 /// An end-to-end test of the release binary.
 #[derive(Debug)]
@@ -109,6 +112,8 @@ pub enum ScenarioSetup {
     Booted(fn(&Machine, SystemdMachine, &Path) -> Result<(), Failed>),
     /// Three machines under systemd that have sshd and no Mill, and Mill's package.
     Servers(fn(&Machine, Servers, &Path) -> Result<(), Failed>),
+    /// Virtual machines with Debian 12 and 13 that have sshd and no Mill, and Mill's package.
+    Stock(fn(StockServers, &Path) -> Result<(), Failed>),
 }
 
 /// The core set, which every full run plays: together they touch each subsystem once. The longest ones start first.
@@ -341,7 +346,8 @@ mod tests {
 
     #[test]
     fn each_scenario_has_a_name_of_its_own() {
-        let names: Vec<&str> = CORE.iter().chain(FURTHER).map(|scenario| scenario.name).collect();
+        let all = [CORE, FURTHER, APPLICATIONS, ON_DOCKER, ON_STOCK_SERVERS];
+        let names: Vec<&str> = all.into_iter().flatten().map(|scenario| scenario.name).collect();
         assert_eq!(names.iter().collect::<BTreeSet<_>>().len(), names.len(), "{names:?}");
     }
 }

@@ -194,7 +194,7 @@ pub(crate) fn scenarios(house: &Workspace, names: &[&str]) -> Result<ExitCode, C
         previous_version::build(house, &RELEASES)?;
     }
     deb::of_scenarios(house, profile)?;
-    if names.contains(&"--vm") && suite.is_none() {
+    if names.iter().any(|name| ["--vm", "stock_debian"].contains(name)) && suite.is_none() {
         install::for_machines()?;
     }
     let program = match suite {

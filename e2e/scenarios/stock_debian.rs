@@ -1,0 +1,145 @@
+//! A laptop installs the package on stock Debian 12 and 13, deploys and backs up. The data survives a reboot and a power cut.
+
+use std::path::Path;
+
+use super::compose::write;
+use super::{Scenario, ScenarioSetup};
+use crate::harness::failed::expect;
+use crate::harness::servers::address;
+use crate::harness::stock::{StockServers, until_output};
+use crate::harness::{Context as _, Failed, http};
+
+/// Scenarios that run only by name, because they emulate whole machines.
+pub const ON_STOCK_SERVERS: &[Scenario] =
+    &[Scenario { name: "stock_debian", setup: ScenarioSetup::Stock(stock_debian) }];
+
+/// A service on each server, in their order.
+const SHELLS: [&str; 2] = ["on-bookworm", "on-trixie"];
+
+/// Holds the lock of apt's lists, as cloud-init does, until Mill's installation has met it.
+const HOLD_APT_LOCK: &str = r#"systemd-run apt-get update -o APT::Update::Pre-Invoke::='touch /run/locked
+    until grep -qs "Could not get lock" /var/tmp/mill.*/errors; do sleep 1; done; exit 1'
+until test -e /run/locked; do sleep 1; done"#;
+
+fn stock_debian(mut servers: StockServers, deb: &Path) -> Result<(), Failed> {
+    install(&servers, deb).or_fail("the installation")?;
+    deploy(&servers).or_fail("the deploy")?;
+    kernels_do_their_part(&servers)?;
+    paths_work(&servers)?;
+    servers.all[1].run("firewall-cmd --reload")?;
+    paths_work(&servers).or_fail("after a reload of firewalld")?;
+
+    set_note(&servers, "saved")?;
+    servers.laptop.ok(&["volume", "backup", "shop/data"])?;
+    set_note(&servers, "before the reboot")?;
+    for server in &servers.all {
+        server.run(
+            "touch /run/old; systemd-run --on-active=1 --timer-property=AccuracySec=1s systemctl reboot",
+        )?;
+    }
+    for server in &servers.all {
+        until_output("rebooted", || server.run("test -e /run/old || echo rebooted"))?;
+    }
+    has_note(&servers, "before the reboot")?;
+    paths_work(&servers).or_fail("after the reboot")?;
+
+    set_note(&servers, "before the power cut")?;
+    servers.all.iter_mut().try_for_each(|server| server.cut_power())?;
+    has_note(&servers, "before the power cut")?;
+    paths_work(&servers).or_fail("after the power cut")?;
+
+    servers.laptop.ok(&["volume", "restore", "shop/data", "--yes"])?;
+    has_note(&servers, "saved")
+}
+
+fn install(servers: &StockServers, deb: &Path) -> Result<(), Failed> {
+    servers.all[0].run(HOLD_APT_LOCK)?;
+    let deb = deb.to_str().or_fail("a path that is text")?;
+    servers
+        .laptop
+        .ok(&["init", &servers.all[0].login, &servers.all[1].login, "--from", deb, "--yes"])
+        .map(drop)
+}
+
+fn deploy(servers: &StockServers) -> Result<(), Failed> {
+    let laptop = &servers.laptop;
+    write(&laptop.home().join("compose.yaml"), include_str!("stock_debian.yaml"))?;
+    write(&laptop.home().join(".env"), format!("REGISTRY={}\n", servers.registry.address()))?;
+    laptop.ok(&[
+        "up",
+        "--allow-mount=on-bookworm=/mnt",
+        "--allow-mount=on-trixie=/mnt",
+        "--allow-mount=mounter=/media",
+    ])?;
+
+    for server in &servers.all {
+        let key = server.run("cd .ssh; ssh-keygen -q -t ed25519 -N '' -f id_ed25519; echo StrictHostKeyChecking accept-new >config; cat id_ed25519.pub")?;
+        servers.all[0].run(&format!("echo '{key}' >>.ssh/authorized_keys"))?;
+    }
+    let store = format!("sftp:{}:/srv/store", servers.all[0].login);
+    laptop.feed(&["backup", "store", "set", &store, "--passphrase-file", "-"], "correct horse").map(drop)
+}
+
+fn kernels_do_their_part(servers: &StockServers) -> Result<(), Failed> {
+    for (server, service) in servers.all.iter().zip(SHELLS) {
+        let link = server.run("ip -details link show mill0")?;
+        expect(link.contains("wireguard"), "the kernel carries the mesh", &link)?;
+
+        server.run("mkdir /mnt/disk; mount -t tmpfs disk /mnt/disk; echo mounted >/mnt/disk/file")?;
+        let seen = shell(servers, service, "cat /proc/1/attr/current /proc/self/attr/current /m/disk/file")?;
+        expect(
+            seen == "mill-default (enforce)\nmill-default (enforce)\nmounted\n",
+            "the container is confined, and sees a later mount",
+            &seen,
+        )?;
+
+        let read = |groups: &str| {
+            Ok::<u64, Failed>(
+                server
+                    .run(&format!("cat /sys/fs/cgroup/{groups}/memory.low"))?
+                    .lines()
+                    .flat_map(str::parse::<u64>)
+                    .sum(),
+            )
+        };
+        for (parent, children) in [("mill", "mill/*"), ("system.slice", "system.slice/mill*")] {
+            let protected = [read(parent)?, read(children)?];
+            expect(
+                protected[0] == protected[1] && protected[0] > 0,
+                &format!("{parent} protects its groups' memory"),
+                protected,
+            )?;
+        }
+    }
+
+    shell(servers, "mounter", "mkdir /m/own && mount -t tmpfs own /m/own")?;
+    servers.all[1].run("mountpoint /media/own").map(drop)
+}
+
+/// Tries DNS, the mesh, the way out and the published port, on both servers.
+fn paths_work(servers: &StockServers) -> Result<(), Failed> {
+    let registry = servers.registry.address();
+    for (index, (service, other)) in (0..).zip(SHELLS.iter().zip(SHELLS.iter().rev())) {
+        let script = format!(
+            "timeout 10 wget -qO- http://{other}/hostname && timeout 10 wget -qO- http://{registry}/v2/"
+        );
+        until_output("{}", || shell(servers, service, &script))?;
+        until_output("on-bookworm", || Ok(http::get((address(index), 80).into(), "/hostname")?.body))?;
+    }
+    Ok(())
+}
+
+fn shell(servers: &StockServers, service: &str, script: &str) -> Result<String, Failed> {
+    Ok(servers.laptop.ok(&["exec", service, "--", "sh", "-c", script])?.out)
+}
+
+fn set_note(servers: &StockServers, note: &str) -> Result<(), Failed> {
+    servers.laptop.ok(&["exec", "db", "redis-cli", "set", "note", note]).map(drop)
+}
+
+/// Asks over a Unix socket, which AppArmor mediates apart from the network.
+fn has_note(servers: &StockServers, note: &str) -> Result<(), Failed> {
+    until_output(note, || {
+        Ok(servers.laptop.ok(&["exec", "db", "--", "redis-cli", "-s", "/data/socket", "get", "note"])?.out)
+    })
+}
