@@ -39,14 +39,14 @@ pub(super) const MEMBERS: &str = "members";
 pub(super) const INTERFACES: &str = "interfaces";
 pub(super) const NAMESPACES: &str = "namespaces";
 pub(super) const CLAIMED: &str = "claimed";
-pub(super) const BELIEFS: &str = "beliefs";
-pub(super) const UDP_CLIENTS: &str = "udp_clients";
+
+pub(super) const UDP_PEERS: &str = "udp_peers";
 pub(super) const MAPS: [&str; 25] = [
     NODE,
     ENTRIES,
     PORTS,
     "bound",
-    BELIEFS,
+    "beliefs",
     PROFILES,
     OPENINGS,
     METADATA,
@@ -66,7 +66,7 @@ pub(super) const MAPS: [&str; 25] = [
     NODE_PORTS,
     CLAIMED,
     "udp_owners",
-    UDP_CLIENTS,
+    UDP_PEERS,
 ];
 
 /// The programs that refuse what containers mustn't reach or be reached by. They need no mapped ports.

@@ -193,14 +193,21 @@ struct {
 	__type(value, __u64);
 } udp_owners SEC(".maps");
 
-/* The network namespaces of containers that have had such sockets. */
+/* A replica to which such sockets of one network namespace were connected. */
+struct udp_peer {
+	__u64 network;
+	__be32 service, replica;
+	__u32 port; /* 0: the service's own, so that a program can't fill the map */
+	__u32 zero;
+};
+
 struct {
 	__uint(type, BPF_MAP_TYPE_HASH);
-	__uint(max_entries, 4096);
+	__uint(max_entries, 65536);
 	__uint(map_flags, BPF_F_NO_PREALLOC);
-	__type(key, __u64);
+	__type(key, struct udp_peer);
 	__type(value, __u32);
-} udp_clients SEC(".maps");
+} udp_peers SEC(".maps");
 
 INLINE int is_v4(const __be32 *at)
 {
@@ -695,6 +702,16 @@ INLINE int await_replica(struct bpf_sock_addr *ctx, struct place *place, __be32 
 	return 1;
 }
 
+INLINE void note_udp_peer(struct bpf_sock_addr *ctx, const struct place *asked, const struct place *real)
+{
+	if (spoken(ctx) != IPPROTO_UDP)
+		return;
+	struct udp_peer peer = { bpf_get_netns_cookie(ctx), asked->at[3], real->at[3], real->port == asked->port ? 0 : real->port, 0 };
+	__u32 present = 1;
+	if (!bpf_map_lookup_elem(&udp_peers, &peer))
+		bpf_map_update_elem(&udp_peers, &peer, &present, BPF_ANY);
+}
+
 /* The container that a call is for: the caller's own, or else that of the socket. */
 INLINE __u64 owner(struct bpf_sock_addr *ctx, const struct node *node)
 {
@@ -792,13 +809,10 @@ INLINE int send_from_own_namespace(struct bpf_sock_addr *ctx, struct place *plac
 			return ALLOW;
 		if (choice == NO_REPLICA && !await_replica(ctx, place, net->gateway, is_datagram))
 			return refuse(ctx, place);
-		if (!is_datagram && spoken(ctx) == IPPROTO_UDP && is_attached(ctx)) {
-			__u64 cookie = bpf_get_netns_cookie(ctx);
-			__u32 present = 1;
-			bpf_map_update_elem(&udp_clients, &cookie, &present, BPF_NOEXIST);
-		}
 		if (is_loopback4(place->at[3]))
 			place->at[3] = net->gateway;
+		if (!is_datagram && is_attached(ctx))
+			note_udp_peer(ctx, &asked, place);
 	}
 	remember_peer(ctx, &asked, place);
 	return ALLOW;
@@ -836,6 +850,8 @@ INLINE int send_to(struct bpf_sock_addr *ctx, struct place *place, struct place 
 		return refuse(ctx, place);
 	if (choice != NO_SERVICE)
 		remember_peer(ctx, &asked, place);
+	if (choice != NO_SERVICE && !is_datagram)
+		note_udp_peer(ctx, &asked, place);
 	return ALLOW;
 }
 
@@ -1248,6 +1264,8 @@ INLINE int reach_service(struct bpf_sock_addr *ctx, struct place *place)
 	int choice = choose_replica(place, spoken(ctx));
 	if (choice == REPLICA)
 		remember_peer(ctx, &asked, place);
+	if (choice == REPLICA && network == *cookie)
+		note_udp_peer(ctx, &asked, place);
 	return choice == NO_REPLICA ? refuse(ctx, place) : ALLOW;
 }
 

@@ -4,16 +4,15 @@
 //! `/proc/net/tcp` walks through the table of all connections to list those that listen: 6 ms on an idle machine with
 //! 24 GB. This walks through the small one of listeners: some microseconds.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV4};
-use std::os::fd::{AsRawFd as _, BorrowedFd};
 
 use mill_model::ports::Protocol;
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, ipproto, netlink};
 
 use super::tables::Row;
-use crate::netlink::{ACKNOWLEDGED, DUMP, Request, attribute};
+use crate::netlink::{ACKNOWLEDGED, DUMP, Request};
 
 /// Kinds of requests (linux/sock_diag.h).
 const BY_FAMILY: u16 = 20;
@@ -36,43 +35,17 @@ const ASKED: [(AddressFamily, Protocol); 4] = [
     (AddressFamily::INET6, Protocol::Udp),
 ];
 
-/// Attributes that request the values of BPF socket storage, and that hold them (linux/inet_diag.h, linux/sock_diag.h).
-const REQUEST_STORAGES: u16 = 2;
-const REQUEST_MAP: u16 = 1;
-const STORAGES: u16 = 20;
-const STORAGE: u16 = 1;
-const STORAGE_VALUE: u16 = 3;
-
-/// Bytes of an `inet_diag_msg`.
-const MESSAGE_BYTES: usize = 72;
-
-/// A UDP socket with an IPv4 peer.
-pub(crate) struct ConnectedDatagrams {
-    pub(crate) inode: u64,
-    pub(crate) peer: SocketAddrV4,
-    /// Its value in the BPF map.
-    pub(crate) storage: Vec<u8>,
-}
-
-/// Lists those of this network namespace that have a value in a map of socket storage.
-pub(crate) fn connected_datagrams(map: BorrowedFd<'_>) -> Result<Vec<ConnectedDatagrams>, Errno> {
-    let mut found = vec![];
+/// Lists the UDP sockets of this network namespace that have an IPv4 peer, by their inodes.
+pub(crate) fn udp_peers() -> Result<BTreeMap<u64, SocketAddrV4>, Errno> {
+    let mut found = BTreeMap::new();
     for family in [AddressFamily::INET, AddressFamily::INET6] {
         let read = |answer: &Vec<u8>| {
             let (IpAddr::V4(address), port) = peer(answer.get(4..)?.first_chunk()?, family)? else {
                 return None;
             };
-            let storage = [STORAGES, STORAGE, STORAGE_VALUE]
-                .into_iter()
-                .try_fold(answer.get(MESSAGE_BYTES..)?, attribute)?;
-            Some(ConnectedDatagrams {
-                inode: row(answer, Protocol::Udp)?.inode,
-                peer: SocketAddrV4::new(address, port),
-                storage: storage.to_vec(),
-            })
+            Some((row(answer, Protocol::Udp)?.inode, SocketAddrV4::new(address, port)))
         };
-        let request = Request::new(BY_FAMILY, DUMP, &sockets(family, Protocol::Udp, CONNECTED, &ANY))
-            .nest(REQUEST_STORAGES, |maps| maps.with(REQUEST_MAP, &map.as_raw_fd().to_ne_bytes()));
+        let request = Request::new(BY_FAMILY, DUMP, &sockets(family, Protocol::Udp, CONNECTED, &ANY));
         found.extend(request.ask(Some(netlink::SOCK_DIAG))?.iter().filter_map(read));
     }
     Ok(found)

@@ -22,7 +22,7 @@ use mill_model::ports::Protocol;
 use thiserror::Error;
 
 pub use abstracts::AbstractListener;
-pub(crate) use diag::{ConnectedDatagrams, connected_datagrams, disconnect};
+pub(crate) use diag::{disconnect, udp_peers};
 pub use fake::FakeSockets;
 pub use proc::ProcSockets;
 pub(crate) use proc::duplicate;

@@ -20,7 +20,8 @@ use super::{DatapathState, OBJECT};
 use crate::datapath::layout::{EntryValue, GUARDS, HOSTS, MAPPERS, MAPS, MeshEnd, Node, OWN_PORTS};
 use crate::datapath::programs::attached;
 use crate::datapath::{
-    DatapathError, DatapathRepair, Mapping, MeshNet, NodeNet, isolation, loopback, maps, netns, reserved,
+    DatapathError, DatapathRepair, Mapping, MeshNet, NodeNet, datagrams, isolation, loopback, maps, netns,
+    reserved,
 };
 use crate::host;
 
@@ -117,7 +118,7 @@ impl DatapathState {
         let mut known = self.services.lock().unwrap_or_else(PoisonError::into_inner);
         *known = Some(maps::write_services(&self.pins, table, known.take())?);
         drop(known);
-        if let Err(error) = self.network().reconnect_datagrams(table) {
+        if let Err(error) = datagrams::follow(&self.pins, table, &self.network()) {
             tracing::warn!(
                 error = crate::error_chain(&error),
                 "connected UDP sockets may keep sending to former replicas"

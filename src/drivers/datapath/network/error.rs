@@ -25,7 +25,9 @@ pub enum NetworkError {
     Program { program: &'static str, code: Option<i32>, output: String },
 }
 
-pub(super) fn refused<E: Into<io::Error>>(action: &'static str) -> impl FnOnce(E) -> NetworkError {
+pub(in crate::datapath) fn refused<E: Into<io::Error>>(
+    action: &'static str,
+) -> impl FnOnce(E) -> NetworkError {
     move |error| NetworkError::Kernel { action, source: Arc::new(error.into()) }
 }
 

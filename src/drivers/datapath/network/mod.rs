@@ -9,7 +9,7 @@
 //! - **Programs are attached as tc filters,** which need no process and are replaced atomically.
 
 mod attachment;
-mod error;
+pub(super) mod error;
 pub(super) mod events;
 pub(super) mod firewall;
 mod links;
@@ -20,9 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddrV4};
 
-use aya::maps::MapData;
 use mill_model::container_network::{NetworkTable, Overlay, gateway};
-use mill_model::ports::ServiceTable;
 use mill_model::{ContainerName, Ipv4Net, mesh};
 
 use self::attachment::AttachedContainer;
@@ -34,9 +32,8 @@ use self::firewall::FirewallSpec;
 use self::paths::PathOrigins;
 pub use self::paths::{PathReport, PathTargets};
 use self::programs::{Hook, Programs};
-use super::layout::{BELIEFS, UDP_CLIENTS};
 use super::pins::Pins;
-use super::{DatapathError, datagrams, maps, netns};
+use super::{DatapathError, netns};
 use crate::host::Uplink;
 use crate::netlink::link::{self, Link};
 use crate::{dns, sockets};
@@ -202,20 +199,13 @@ impl NodeNetwork {
         Ok(closed)
     }
 
-    /// Moves the connected UDP sockets of the node and of its containers away from former replicas.
-    pub(super) fn reconnect_datagrams(&self, services: &ServiceTable) -> Result<(), DatapathError> {
-        let beliefs = MapData::from_pin(self.pins.map(BELIEFS)).map_err(maps::failed(BELIEFS))?;
-        let find = || datagrams::find(&beliefs, services).map_err(refused("list UDP sockets"));
-        let mut stale = find()?;
-
-        let clients: BTreeMap<u64, u32> = maps::read_all(&self.pins, UDP_CLIENTS)?.into_iter().collect();
-        if !clients.is_empty() {
-            for (namespace, _) in self.namespaces(|container| clients.contains_key(&container.cookie))? {
-                stale.extend(in_namespace(&namespace, find)?);
-            }
-        }
-        datagrams::reconnect(&stale);
-        Ok(())
+    /// Opens the namespaces of containers by their cookies.
+    pub(super) fn open_namespaces(
+        &self,
+        cookies: &BTreeSet<u64>,
+    ) -> Result<BTreeMap<u64, File>, NetworkError> {
+        let found = self.namespaces(|container| cookies.contains(&container.cookie))?;
+        Ok(found.into_iter().map(|(namespace, container)| (container.cookie, namespace)).collect())
     }
 
     /// Returns the places from which the paths are tried. `None`: the cluster has no container network.

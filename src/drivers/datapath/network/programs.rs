@@ -15,9 +15,7 @@ use mill_model::ports::Protocol;
 use super::attachment::AttachedContainer;
 use super::error::refused;
 use super::links;
-use crate::datapath::layout::{
-    CLAIMED, INTERFACES, MAPS, NAMESPACES, NETWORK, NODE_PORTS, UDP_CLIENTS, joined,
-};
+use crate::datapath::layout::{CLAIMED, INTERFACES, MAPS, NAMESPACES, NETWORK, NODE_PORTS, joined};
 use crate::datapath::pins::Pins;
 use crate::datapath::programs::loaded;
 use crate::datapath::{DatapathError, maps};
@@ -189,10 +187,7 @@ pub(super) fn prune<'a>(
     maps::retain(pins, PERMISSIONS, |address: &u32, _: &u32| has_interface(address))?;
     maps::retain(pins, NAMESPACES, |cookie: &u64, address: &u32| {
         has_interface(address) && cookies.get(address).is_none_or(|current| current == cookie)
-    })?;
-
-    let namespaces: BTreeMap<u64, u32> = maps::read_all(pins, NAMESPACES)?.into_iter().collect();
-    maps::retain(pins, UDP_CLIENTS, |cookie: &u64, _: &u32| namespaces.contains_key(cookie))
+    })
 }
 
 fn interfaces(pins: &Pins) -> Result<DevMapHash<MapData>, DatapathError> {
