@@ -182,6 +182,9 @@ pub enum WarningCode {
     ImageVolume,
     /// Canaries wait for a user.
     ManualPromotion,
+    /// The propagation of a mount needs an admin.
+    MountPropagation,
+
     /// A backup is scheduled, but the cluster has no store.
     NoBackupStore,
     /// A container can reconfigure its node's network.

@@ -1,6 +1,7 @@
 //! Tests grants of bind mounts, and the mounts of project-scoped tokens.
 
 use mill_api::deploys::{DeployRequest, MountGrant};
+use mill_api::plan::WarningCode;
 use mill_api::{Api, ClientError, Code};
 use mill_fsm::{Admission, Command};
 use mill_model::NodeId;
@@ -50,6 +51,12 @@ async fn granted_mount_stays_with_its_service_and_cannot_be_widened() {
     assert_eq!(room.api().services().await.unwrap()[0].healthy, 1);
     for wider in [request("shop", "other", mount), request("shop", "web", "mount \"/\" path=\"/host\"")] {
         assert_eq!(refusal(&room, &token, &wider).await, Some(Code::BadConfig), "{}", wider.source);
+    }
+    let propagating = request("shop", "web", &format!("{mount} propagation=\"rslave\""));
+    for (api, is_ignored) in [(&token, true), (&room.api(), false), (&token, false)] {
+        let warnings = api.deploy(&propagating).await.unwrap().warnings;
+        room.settle();
+        assert_eq!(warnings.iter().any(|warning| warning.code == WarningCode::MountPropagation), is_ignored);
     }
 }
 

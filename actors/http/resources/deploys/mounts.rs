@@ -46,6 +46,10 @@ pub(super) fn resolve(
             match policy.access(name, mount, &place) {
                 Some(access) => {
                     let propagation = policy.propagation(mount, &access, &place);
+                    if propagation != mount.propagation {
+                        notes.entry(name.clone()).or_default().push(propagation_ignored(mount));
+                    }
+
                     permitted.push(NodeMount { access, propagation, ..mount.clone() });
                 }
                 None => refused.push(mount),
@@ -64,6 +68,14 @@ pub(super) fn resolve(
         }
     }
     Ok(())
+}
+
+fn propagation_ignored(mount: &NodeMount) -> Warning {
+    Warning::new(
+        WarningCode::MountPropagation,
+        format!("`{}` is ignored for the read-only mount of {}", mount.propagation.word(), mount.source),
+        "an admin must deploy it once, because file systems that are mounted later would be writable",
+    )
 }
 
 /// Chooses a node that permits all mounts if there is one, preferably the one that was asked.
