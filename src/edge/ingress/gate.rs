@@ -24,7 +24,7 @@ use super::{Scheme, headers, rules};
 const CHALLENGE: &str = "/.well-known/acme-challenge/";
 
 /// Path at which load balancers check the node, with any host.
-const HEALTH: &str = "/.well-known/mill/health";
+pub(super) const HEALTH: &str = "/.well-known/mill/health";
 
 /// Gives a visit its route, as far as it has one. Returns the answer if no replica is to be asked.
 pub(super) fn admit(

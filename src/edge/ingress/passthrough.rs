@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 
 use super::visitor::{Ends, Visitor};
 use super::workers::Worker;
-use super::{Scheme, tcp};
+use super::{Scheme, gate, tcp};
 
 /// Headers in which the host is looked for. Clients send it first (RFC 9110 §7.2).
 const HEADERS_MAX: usize = 128;
@@ -109,10 +109,14 @@ fn http_host(bytes: &[u8]) -> Greeting {
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut request = httparse::Request::new(&mut headers);
     let is_partial = request.parse(bytes).is_ok_and(|status| status.is_partial());
+    let is_health_check = request.path == Some(gate::HEALTH);
+
     let host = headers.iter().find(|header| header.name.eq_ignore_ascii_case("host"));
     match host.map(|header| Authority::try_from(header.value)) {
         Some(Ok(authority)) => Greeting::Host(authority.host().to_owned()),
-        None if is_partial => Greeting::Incomplete,
+        None if is_partial => Greeting::Incomplete, // HAProxy's default check names no host.
+        None if is_health_check => Greeting::Host(String::new()),
+
         _ => Greeting::Other,
     }
 }

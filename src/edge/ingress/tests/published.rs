@@ -167,6 +167,9 @@ async fn each_request_on_port_80_reaches_the_owner_of_its_host() {
         assert_eq!(ask(&mut stream, head).await.2, head.to_ascii_lowercase());
     }
 
+    let mut balancer = BufReader::new(node.connect(Scheme::Http).await);
+    assert_eq!(ask(&mut balancer, "OPTIONS /.well-known/mill/health HTTP/1.0\r\n\r\n").await.2, "ok\n");
+
     serve(routes, PublishedPort { allow_networks: vec!["192.0.2.0/24".parse().unwrap()], ..open }).await;
     assert_eq!(node.get("own.test", "/").await.0, 404);
 }
