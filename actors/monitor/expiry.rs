@@ -65,7 +65,7 @@ pub(crate) fn warnings(cluster: &Cluster, now: Timestamp) -> Vec<Warning> {
 pub(crate) fn end_of_ca(cluster: &Cluster, token: &Token) -> Option<Timestamp> {
     let made_at = |certificate: &str| Some(Validity::of_pem(certificate).ok()?.made_at());
     let replaced_at = made_at(&cluster.ca_certificate)?;
-    if cluster.retiring_cas.is_empty() || replaced_at <= token.created_at {
+    if replaced_at <= token.created_at {
         return None;
     }
 

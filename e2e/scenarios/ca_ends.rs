@@ -33,7 +33,7 @@ fn ca_ends(machine: &mut Machine) -> Result<(), Failed> {
     root.ok(&["cert", "rotate-ca", "--keep", "80d", "--yes"])?;
     root.ok(&["token", "create", "--role", "viewer", "--expires", "70d"])?;
     let list = root.ok(&["token", "list"])?;
-    expect(list.out.matches("(its CA)").count() == 2, "the two earlier tokens show the end", list)?;
+    expect(list.out.matches("never (its CA: ").count() == 2, "the two earlier tokens show the end", list)?;
 
     let early = go_to_day(30)?;
     expect(!early.contains("expires"), "there is no warning yet", &early)?;
@@ -47,5 +47,9 @@ fn ca_ends(machine: &mut Machine) -> Result<(), Failed> {
         let refused = pipeline.run(&["nodes"])?;
         Ok(PollResult::at(refused.err.contains("its CA may have ended"), refused))
     })?;
-    laptop.ok(&["nodes", "--context", "prod"]).map(drop)
+    laptop.ok(&["nodes", "--context", "prod"])?;
+
+    root.ok(&["cert", "rotate-ca", "--keep", "0s", "--yes"])?;
+    let list = root.ok(&["token", "list"])?;
+    expect(list.out.matches("never (its CA has ended)").count() == 2, "the tokens are still valid", list)
 }

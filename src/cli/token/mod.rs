@@ -195,12 +195,13 @@ fn list(tokens: &[TokenInfo], terminal: &Terminal) -> String {
         let row = table.row().cell(token.id.to_string()).cell(token.name.as_str()).cell(may(token));
         row.cell(age(token.created_at, terminal.now)).cell(&token.created_by);
         let ca_ends = token.ca_expires_at.filter(|end| token.expires_at.is_none_or(|own| *end < own));
-        match (ca_ends, token.expires_at) {
+        // The end of its CA doesn't revoke a token.
+        let own = token.expires_at.map_or_else(|| "never".to_owned(), |end| ahead(end, terminal.now));
+        match ca_ends {
             _ if token.expired => row.painted(Colour::Red, "expired"),
-            (Some(end), _) if end <= terminal.now => row.cell("its CA has ended"),
-            (Some(end), _) => row.cell(format!("{} (its CA)", ahead(end, terminal.now))),
-            (None, Some(end)) => row.cell(ahead(end, terminal.now)),
-            (None, None) => row.cell("never"),
+            Some(end) if end <= terminal.now => row.cell(format!("{own} (its CA has ended)")),
+            Some(end) => row.cell(format!("{own} (its CA: {})", ahead(end, terminal.now))),
+            None => row.cell(own),
         };
         match &token.last_used {
             Some(used) => row.cell(format!("{} from {}", age(used.at, terminal.now), used.from)),
