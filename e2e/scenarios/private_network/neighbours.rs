@@ -31,6 +31,12 @@ pub(super) fn programs_of_other_nodes_are_closed(cluster: &Cluster) -> Result<()
         cluster.expect(service, &format!("wget -qO- http://{other}:7001"), "refused")?;
         cluster.expect(service, &format!("wget -qO- http://{other}:8080/version"), "v1")?;
     }
+    let addresses = last.run("ip -6 -brief address show dev mill0")?;
+    let ipv6 =
+        addresses.split([' ', '/']).find(|word| word.starts_with("fd")).or_fail("the mesh has IPv6")?;
+    cluster.expect("blog/old", &format!("wget -qO- http://[{ipv6}]:7001"), "refused")?;
+    cluster.expect("blog/old", &format!("wget -qO- http://[{ipv6}]:8080/version"), "v1")?;
+
     cluster.expect("shop/client", &format!("wget -qO- http://{}:7001", last.address), ANSWER)?;
     cluster.expect("shop/client", "wget -qO- http://node-1.node.mill:7001", ANSWER)
 }

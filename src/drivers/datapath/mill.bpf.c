@@ -766,13 +766,22 @@ INLINE struct profile *the_profile(void)
 	return id ? bpf_map_lookup_elem(&profiles, &id) : 0;
 }
 
+/* Whether an IPv6 address is another node's in the mesh. They differ only in their second half. */
+INLINE int is_other_node6(const __be32 *at)
+{
+	__u32 only = 0;
+	struct mesh *end = bpf_map_lookup_elem(&mesh, &only);
+
+	return end && end->v6[0] && at[0] == end->v6[0] && at[1] == end->v6[1] && !is_same(at, end->v6);
+}
+
 /* Whether it is a port of another node that is closed to the caller. A container in host mode counts as its node. */
 INLINE int is_closed_node_port(struct bpf_sock_addr *ctx, const struct place *place)
 {
 	struct network *net = the_network();
 	__u8 protocol = spoken(ctx);
 
-	if (!net || !protocol || !is_v4(place->at) || !is_other_node(net, place->at[3]))
+	if (!net || !protocol || !(is_v4(place->at) ? is_other_node(net, place->at[3]) : is_other_node6(place->at)))
 		return 0;
 	if (is_node_port(place->port, protocol) || is_answer(ctx, protocol))
 		return 0;
