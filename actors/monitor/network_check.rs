@@ -6,6 +6,7 @@ use std::time::Duration;
 use mill_api::doctor::Level;
 use mill_api::status::Alarm;
 use mill_control::networks::overlapping_routes;
+use mill_model::mesh::INTERFACE;
 use mill_views::warnings::Warning;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -20,6 +21,9 @@ const INTERVAL: Duration = Duration::from_secs(50);
 
 /// Shortest pause. It leaves time for the repair after a change, and bounds the probes during a large deploy.
 const SETTLE: Duration = Duration::from_secs(5);
+
+/// A VPN can bring hundreds of routes, and one remedy covers them all.
+const OVERLAPS_MAX: usize = 5;
 
 pub(super) struct NetworkCheck<B> {
     observer: Arc<Observer<B>>,
@@ -68,10 +72,19 @@ impl<B: Backend> Job for NetworkCheck<B> {
         }
         self.was_blocked = blocked.is_some();
 
+        // No probe crosses the mesh to a port of this node, as traffic to its containers in mapped mode does.
+        if let Some(peer) =
+            cluster.nodes.values().filter(|other| other.facts.name != node).find_map(|other| other.mesh)
+            && observer.backend.input_rules().await.is_some_and(|rules| !rules.names_mesh(peer))
+        {
+            let detail = format!(": the firewall of {node} has no rule for {INTERFACE}");
+            warnings.push(Warning::new(Alarm::ContainerPaths, &format!("{node} {INTERFACE}"), detail));
+        }
+
         let routes = observer.backend.routed_networks().await;
-        if let Some((route, used)) = overlapping_routes(&cluster, &routes).next() {
+        for (route, used) in overlapping_routes(&cluster, &routes).take(OVERLAPS_MAX) {
             let detail = format!(": {node} has a route to {route}, and the cluster uses {used}");
-            warnings.push(Warning::new(Alarm::NetworkOverlap, &node, detail));
+            warnings.push(Warning::new(Alarm::NetworkOverlap, &format!("{node} {route}"), detail));
         }
 
         let summary = format!("problems: {}", warnings.len());

@@ -126,7 +126,13 @@ fn rejecting(machine: &mut Machine) -> Result<(), Failed> {
     )?;
     host.run(remedy)?;
     let open = up(&cluster, &laptop)?;
-    expect(!open.err.contains("warning"), "the remedy works", open)
+    expect(!open.err.contains("warning"), "the remedy works", open)?;
+
+    host.run("iptables -I INPUT -p tcp --dport 4400:4403 -j ACCEPT")?;
+    host.run("iptables -D INPUT -i mill0 -j ACCEPT")?;
+    until_status(&cluster, "the firewall of node-1 has no rule for mill0", true)?;
+    let doctor = host.mill.run(&["doctor"])?;
+    expect(doctor.all().contains("iptables -I INPUT -i mill0 -j ACCEPT"), "doctor has the remedy", doctor)
 }
 
 /// The nodes keep IPv4 only for the registry.

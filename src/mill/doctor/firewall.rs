@@ -98,7 +98,7 @@ pub(super) fn judge_iptables(rules: &InputRules, does_without_mesh: bool) -> Opt
     let mut lacking: Vec<String> = ports.iter().map(|(_, port)| format!("port {port}")).collect();
     let mut commands: Vec<String> =
         ports.iter().map(|(protocol, port)| rules.command_to_open(*protocol, *port)).collect();
-    if !does_without_mesh && !rules.names_interface(mesh::INTERFACE) {
+    if !does_without_mesh && !rules.names_mesh(networks::MESH.addr()) {
         lacking.push(mesh::INTERFACE.to_owned());
         commands.push(format!("iptables -I INPUT -i {} -j ACCEPT", mesh::INTERFACE));
     }

@@ -130,7 +130,7 @@ pub(super) async fn look(node: &Node) -> Host {
         is_member: node.data_dir.join("node.kdl").exists(),
         iptables: InputRules::read().await,
         private_mode: private_mode::look().await,
-        has_mesh: Path::new("/sys/class/net").join(mesh::INTERFACE).exists(),
+        has_mesh: Path::new("/proc/sys/net/ipv4/conf").join(mesh::INTERFACE).exists(),
         mapping: match &node.mode {
             Some(mode) => mode.clone(),
             None => KernelDatapath::probe().await,

@@ -5,7 +5,10 @@
 //! who has restricted or denied it needs no warning.
 
 use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
 
+use mill_model::Ipv4Net;
+use mill_model::mesh::INTERFACE;
 use mill_model::ports::Protocol;
 
 use super::iptables;
@@ -59,8 +62,17 @@ impl InputRules {
             .any(covers)
     }
 
-    pub fn names_interface(&self, name: &str) -> bool {
-        self.0.iter().any(|rule| value_of(rule, "-i") == Some(name))
+    /// Returns true if a rule may admit all ports in the mesh, by its interface or by the range of this address in it.
+    pub fn names_mesh(&self, address: Ipv4Addr) -> bool {
+        let covers_interface = |name: &str| {
+            name == INTERFACE || name.strip_suffix('+').is_some_and(|prefix| INTERFACE.starts_with(prefix))
+        };
+        let covers_address = |range: &str| range.parse().is_ok_and(|range: Ipv4Net| range.contains(&address));
+        self.0.iter().any(|rule| {
+            let is_negated = rule.contains("! -i ");
+            value_of(rule, "-i").is_some_and(|name| covers_interface(name) != is_negated)
+                || value_of(rule, "-s").is_some_and(covers_address)
+        })
     }
 
     /// Returns the command that opens a port to all clients.
@@ -90,6 +102,22 @@ mod tests {
     use super::*;
 
     #[test]
+    fn mesh_is_admitted_by_interface_or_by_address() {
+        for (rule, admits) in [
+            ("-i mill0", true),
+            ("-i mill+", true),
+            ("! -i eth0", true),
+            ("-s 10.0.0.0/8", true),
+            ("-i mill-+", false),
+            ("-s 10.77.0.0/24", false),
+        ] {
+            let rules = InputRules::parse(&format!("-P INPUT DROP\n-A INPUT {rule} -j ACCEPT")).unwrap();
+            assert_eq!(rules.names_mesh(Ipv4Addr::new(10, 99, 0, 2)), admits, "{rule}");
+        }
+    }
+
+    #[test]
+
     fn only_rules_that_incoming_packets_reach_count() {
         let listing = "-P INPUT ACCEPT
 -A INPUT -p tcp -m state --state NEW -m tcp --dport 22 -j ACCEPT
