@@ -149,8 +149,11 @@ impl SocketStore {
     pub fn close(&self, name: SocketName) {
         self.sockets.send_if_modified(|sockets| {
             let Some(socket) = sockets.remove(&name) else { return false };
-            // A socket for datagrams answers that it isn't connected.
-            let _ = shutdown(&socket, Shutdown::Read);
+            // A UDP socket would keep its port, and be readable forever with nothing to read, so that its task never yields.
+            if sockopt::socket_type(&socket) != Ok(SocketType::DGRAM) {
+                let _ = shutdown(&socket, Shutdown::Read);
+            }
+
             self.manager.forget(&name.stored());
             true
         });

@@ -111,6 +111,18 @@ async fn datagrams_stay_with_one_replica_and_answers_come_from_the_address_that_
     }
     publish(&node, &published, &[replicas[1 - first]]).await;
     assert_eq!(replica_of(&one, 9).await, 1 - first);
+
+    for round in 10..30 {
+        node.serve(&[]).await;
+        let released = async {
+            while UdpSocket::bind(("0.0.0.0", published.at.number.get())).await.is_err() {
+                tokio::task::yield_now().await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(10), released).await.expect("the port is released");
+        publish(&node, &published, &replicas).await;
+        replica_of(&one, round).await;
+    }
 }
 
 #[tokio::test]
