@@ -222,6 +222,9 @@ mod tests {
                 assert!(!process.name.is_empty());
             }
         }
+
+        // Other tests' sockets can have the number of an ephemeral port, so this one is below that range.
+        let tcp = (15_100..15_200).find_map(|port| TcpListener::bind(("127.0.0.1", port)).ok()).unwrap();
         let port = tcp.local_addr().unwrap().port();
         assert_eq!(sockets.taken(&PortFilter::Range(port, port)).await.unwrap(), [port].into());
         drop(tcp);
