@@ -21,6 +21,7 @@ services:
   tests:
     <<: *base
     command: [sh, -c, "echo 1 failure; exit 7"]
+    restart: "no"
     profiles: [test]
 
 volumes:
