@@ -67,7 +67,7 @@ pub(super) async fn open(
                 Err(_) => return Err(failure("no answer".to_owned())),
             }
         }
-        // That room is between two lives; it takes a moment, and nothing is wrong with the container.
+        // The actor is restarting, which is no fault of the container.
         attempts = attempts.saturating_add(1);
         if attempts > mill_model::limits::ACTOR_CRASHES_MAX {
             return Err(failure("no actor is there to do it".to_owned()));

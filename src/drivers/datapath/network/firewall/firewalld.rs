@@ -6,7 +6,7 @@
 
 use std::path::Path;
 
-use tracing::info;
+use tracing::{info, warn};
 
 use super::{NetworkError, VETH_PREFIX, run};
 
@@ -52,9 +52,12 @@ impl Firewalld {
 
     pub(super) fn distrust(&mut self) {
         self.confirmed = None;
-        if Path::new(RUN_DIRECTORY).exists() {
-            // It fails if firewalld has forgotten the interfaces, or has stopped.
-            let _ = trusted_zone("--remove-interface");
+        if !Path::new(RUN_DIRECTORY).exists() {
+            return;
+        }
+        match trusted_zone("--query-interface").and_then(|()| trusted_zone("--remove-interface")) {
+            Ok(()) | Err(NetworkError::Program { code: Some(NO | NOT_RUNNING), .. }) => {}
+            Err(error) => warn!(%error, "the containers' interfaces are still in firewalld's trusted zone"),
         }
     }
 }
