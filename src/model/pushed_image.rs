@@ -4,6 +4,9 @@ use std::fmt;
 use std::path::PathBuf;
 use std::str::FromStr;
 
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
 use crate::image::{DEFAULT_TAG, Digest, ImageError, ImageRef};
 use crate::names::Workload;
 
@@ -17,6 +20,15 @@ pub struct ImageId {
     pub repository: Workload,
     /// Of its manifest.
     pub digest: Digest,
+}
+
+/// A config or a layer, as a manifest names it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct BlobDescriptor {
+    pub media_type: String,
+    /// Digest of the stored bytes, which are compressed for a layer.
+    pub digest: Digest,
+    pub size: u64,
 }
 
 /// The `build` of a Compose service.

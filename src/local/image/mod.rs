@@ -4,6 +4,7 @@
 //! leave nothing behind however the process ends. The formats are those of moby's image/spec/v1.2.md and of the OCI's
 //! image-layout.md.
 
+pub mod delta;
 mod files;
 mod select;
 
