@@ -2,11 +2,11 @@
 //! removes the blobs that no image names any more.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use mill_control::backups::History;
-use mill_drivers::images::BlobFile;
+use mill_drivers::images::{BlobFile, BlobStore};
 use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
 use mill_drivers::seal::Seal as _;
 use mill_fsm::image::PushedImage;
@@ -140,7 +140,7 @@ impl<O: NodeDrivers> CopyJob<O> {
         let mut used = BTreeSet::new();
         for (id, image) in &cluster.images {
             let blobs = self.report(id, image).await?;
-            used.extend(blobs.iter().map(|blob| Path::new(id.repository.project.as_str()).join(blob.hex())));
+            used.extend(blobs.iter().flat_map(|blob| BlobStore::files_of(&id.repository.project, blob)));
         }
         self.sweep(used).await
     }

@@ -34,6 +34,7 @@ pub mod exec;
 pub mod images;
 pub mod inspect;
 pub mod join;
+pub mod layers;
 pub mod load;
 pub mod logs;
 pub mod mesh;

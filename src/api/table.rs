@@ -3,9 +3,9 @@
 use crate::endpoint::Route;
 use crate::{
     actors, allocs, archives, audit, backups, certs, daemon, deploys, dns, doctor, events, exec, images,
-    inspect, join, load, logs, mesh, nodes, notify, plan, progress, projects, provider, rebalance, recovery,
-    registries, routes, seal, secrets, services, settings, shipping, standbys, status, tasks, tokens, top,
-    transfers, volumes, why,
+    inspect, join, layers, load, logs, mesh, nodes, notify, plan, progress, projects, provider, rebalance,
+    recovery, registries, routes, seal, secrets, services, settings, shipping, standbys, status, tasks,
+    tokens, top, transfers, volumes, why,
 };
 
 /// The routes of each resource, in the order of docs/reference/api.md.
@@ -33,6 +33,7 @@ static RESOURCES: &[&[Route]] = &[
     backups::ROUTES,
     provider::ROUTES,
     images::ROUTES,
+    layers::ROUTES,
     &[inspect::GET.route],
     &[exec::OPEN.route, exec::DEBUG.route, exec::FORWARD.route],
     &[archives::COPY.route],

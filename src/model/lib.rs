@@ -79,7 +79,7 @@ pub use networks::Networks;
 pub use node::{LabelName, LabelValue, Labels, Leadership, NodeFacts, Roles};
 pub use privileges::Privileges;
 pub use project_pattern::{PatternError, ProjectPattern};
-pub use pushed_image::{BlobDescriptor, BuildSpec, ImageId};
+pub use pushed_image::{BaseLayer, BlobDescriptor, BuildSpec, ImageId};
 pub use random::SplitMix64;
 pub use resources::{Bytes, Ceilings, Millicores, Resources};
 pub use retained_log::RetainedLog;

@@ -8,7 +8,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::image::{DEFAULT_TAG, Digest, ImageError, ImageRef};
-use crate::names::Workload;
+use crate::names::{ProjectName, Workload};
 
 /// The registry in the names of images that were pushed to the cluster: `mill.local/PROJECT/NAME`.
 pub const CLUSTER_REGISTRY: &str = "mill.local";
@@ -29,6 +29,14 @@ pub struct BlobDescriptor {
     /// Digest of the stored bytes, which are compressed for a layer.
     pub digest: Digest,
     pub size: u64,
+}
+
+/// A stored layer to which a delta refers.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct BaseLayer {
+    /// The project that has the blob.
+    pub project: ProjectName,
+    pub blob: Digest,
 }
 
 /// The `build` of a Compose service.

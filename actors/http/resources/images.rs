@@ -106,7 +106,7 @@ async fn delete<B: Backend>(Call { server, caller, cluster, .. }: Call<B>, id: I
     Ok(image)
 }
 
-fn unstored<B: Backend>(server: &Server<B>, error: &BlobError) -> ApiError {
+pub(super) fn unstored<B: Backend>(server: &Server<B>, error: &BlobError) -> ApiError {
     let node = server.node_name();
     let (code, hint) = match error {
         BlobError::NoRoom { .. } => (
@@ -115,6 +115,7 @@ fn unstored<B: Backend>(server: &Server<B>, error: &BlobError) -> ApiError {
                 "make room on {node}; `mill image delete` removes old versions. The next push goes on where this one stopped"
             ),
         ),
+        BlobError::Unusable { .. } => (Code::Conflict, "upload the whole layer".to_owned()),
         BlobError::Io { .. } => (Code::Crashed, format!("`mill doctor` on {node} looks at its disk")),
     };
     ApiError::new(code, format!("{node} can't store the image")).because(error_chain(error)).hint(hint)

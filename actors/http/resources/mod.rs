@@ -13,7 +13,8 @@ mod host_certs;
 mod images;
 mod inspect;
 mod join;
-pub(super) mod load;
+pub(super) mod layers;
+mod load;
 mod maintenance;
 mod mesh;
 mod metrics;
@@ -62,6 +63,7 @@ pub(super) fn router<B: Backend>() -> Router<B> {
         dns::serve,
         host_certs::serve,
         images::serve,
+        layers::serve,
         inspect::serve,
         join::serve,
         load::serve,

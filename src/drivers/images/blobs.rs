@@ -24,7 +24,7 @@ use crate::{files, host};
 
 #[derive(Debug, Clone)]
 pub struct BlobStore {
-    root: PathBuf,
+    pub(super) root: PathBuf,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,6 +45,8 @@ pub struct BlobFile {
 pub enum BlobError {
     #[error("the disk of {path} has room for {} MB of images, and {} MB are needed", .room >> 20, .needed.div_ceil(1 << 20))]
     NoRoom { path: PathBuf, room: u64, needed: u64 },
+    #[error("the blob {digest} can't be used")]
+    Unusable { digest: Digest, source: io::Error },
     #[error("failed to use {path}")]
     Io { path: PathBuf, source: io::Error },
 }
@@ -273,7 +275,7 @@ impl BlobStore {
         files::off_thread(remove).await.flatten().map_err(failed(&self.root))
     }
 
-    async fn within<T: Send + 'static>(
+    pub(super) async fn within<T: Send + 'static>(
         &self,
         project: &ProjectName,
         work: impl FnOnce(&Path) -> Result<T, BlobError> + Send + 'static,
@@ -309,7 +311,7 @@ fn complete(path: &Path, blob: &Blob) -> io::Result<Option<u64>> {
     }
 }
 
-fn read(path: &Path, offset: u64, most: u64) -> Result<Option<Bytes>, BlobError> {
+pub(super) fn read(path: &Path, offset: u64, most: u64) -> Result<Option<Bytes>, BlobError> {
     let read = |mut file: File| {
         let mut bytes =
             Vec::with_capacity(usize::try_from(file.metadata()?.len().min(most)).unwrap_or_default());
@@ -319,7 +321,7 @@ fn read(path: &Path, offset: u64, most: u64) -> Result<Option<Bytes>, BlobError>
     unless_missing(File::open(path).and_then(read)).map_err(failed(path))
 }
 
-fn check_room(directory: &Path, needed: u64) -> Result<(), BlobError> {
+pub(super) fn check_room(directory: &Path, needed: u64) -> Result<(), BlobError> {
     let Some(disk) = host::disk(directory) else { return Ok(()) };
     let room = disk.free.0.saturating_sub(PUSH_LEAVES_FREE_BYTES.min(disk.size.0 / 20));
     if needed > room { Err(BlobError::NoRoom { path: disk.path, room, needed }) } else { Ok(()) }
@@ -336,7 +338,7 @@ fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-fn failed(path: &Path) -> impl FnOnce(io::Error) -> BlobError {
+pub(super) fn failed(path: &Path) -> impl FnOnce(io::Error) -> BlobError {
     move |source| BlobError::Io { path: path.to_owned(), source }
 }
 

@@ -20,7 +20,7 @@ const MANIFESTS: [&str; 2] =
 
 /// Docker's own type of zstd layers. containerd doesn't know it.
 const DOCKER_ZSTD: &str = "application/vnd.docker.image.rootfs.diff.tar.zstd";
-const OCI_ZSTD: &str = "application/vnd.oci.image.layer.v1.tar+zstd";
+pub(super) const OCI_ZSTD: &str = "application/vnd.oci.image.layer.v1.tar+zstd";
 
 /// Layers that containerd's diff service unpacks: 1.6.20 knows plain, gzip and zstd.
 const LAYERS: [&str; 9] = [

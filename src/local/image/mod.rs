@@ -26,8 +26,9 @@ use thiserror::Error;
 
 pub use self::files::{CONTENT, LocalFiles, LocalFilesError};
 
-const GZIP: [u8; 2] = [0x1f, 0x8b];
-const ZSTD: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
+/// The first bytes of compressed streams.
+pub const GZIP: [u8; 2] = [0x1f, 0x8b];
+pub const ZSTD: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
 
 /// An image on this machine, ready to be sent.
 #[derive(Debug)]
