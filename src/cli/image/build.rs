@@ -12,9 +12,11 @@ use mill_model::image::DEFAULT_TAG;
 use mill_model::pushed_image::CLUSTER_REGISTRY;
 use mill_model::{Digest, ImageRef, Workload};
 
+use super::copies::await_copies;
+use super::destination::Destination;
 use super::files::PendingFiles;
 use super::order::{self, PlannedBuild};
-use super::push::{Upload, await_copies};
+use super::push::Upload;
 use super::steps::Steps;
 use crate::config_file::Deployment;
 use crate::error::{Because, CliError};
@@ -181,15 +183,18 @@ impl PendingBuilds {
                     steps.begin(ui, build.name.as_str(), "building")?;
                     let archive =
                         builder.build(wanted, &mut |line| steps.update(line)).await.map_err(failed)?;
-                    steps.update("compressing");
+
                     let image = LocalImage::from_file(archive, &known.platform)
                         .map_err(|error| failed(error.into()))?;
                     steps.end(ui, "built", &format!("with {}", builder.program())).map(|()| image)?
                 }
             };
-            let upload =
-                Upload { image: &image, repository: &repository, tag: DEFAULT_TAG, source: source.clone() };
-            let sent = upload.send(ui, &mut steps, api, &known).await?;
+            let upload = Upload {
+                to: Destination::choose(api, &known, repository),
+                tag: DEFAULT_TAG,
+                source: source.clone(),
+            };
+            let sent = upload.send(ui, &mut steps, &image).await?;
             deployment.set_image(&build.users, &sent);
             pushed.push(sent);
             built.insert(source.clone(), image);

@@ -7,7 +7,9 @@ use mill_local::image::{LocalFiles, LocalFilesError};
 use mill_model::image::DEFAULT_TAG;
 use mill_model::{Digest, Workload};
 
-use super::push::{Upload, await_copies};
+use super::copies::await_copies;
+use super::destination::Destination;
+use super::push::Upload;
 use super::steps::Steps;
 use crate::config_file::Deployment;
 use crate::error::CliError;
@@ -77,9 +79,9 @@ impl PendingFiles {
         for PendingFile { from, repository, files, digest } in self.0 {
             steps.begin(ui, repository.name.as_str(), "packing")?;
             let image = files.pack(&digest).map_err(failed(&from))?;
-            let upload =
-                Upload { image: &image, repository: &repository, tag: DEFAULT_TAG, source: Some(digest) };
-            let sent = upload.send(ui, &mut steps, api, &api.images().await?).await?;
+            let to = Destination::choose(api, &api.images().await?, repository);
+            let upload = Upload { to, tag: DEFAULT_TAG, source: Some(digest) };
+            let sent = upload.send(ui, &mut steps, &image).await?;
             await_copies(ui, &mut steps, api, &sent).await?;
             deployment.request.file_images.insert(from, sent);
         }

@@ -1,10 +1,13 @@
 //! Implements the `mill image` commands.
 
 mod build;
+mod copies;
+mod destination;
 mod files;
 mod order;
 mod push;
 mod steps;
+mod transfer;
 
 use std::path::Path;
 
@@ -17,8 +20,10 @@ use mill_model::pushed_image::CLUSTER_REGISTRY;
 use mill_model::{ImageRef, Workload};
 
 pub(crate) use self::build::{BuildArgs, PendingBuilds};
+use self::copies::await_copies;
+use self::destination::Destination;
 pub(crate) use self::files::PendingFiles;
-use self::push::{Upload, await_copies};
+use self::push::Upload;
 use self::steps::Steps;
 use super::config_file::ProjectHere;
 use super::error::CliError;
@@ -122,8 +127,9 @@ async fn push(ui: &mut Ui<'_>, invocation: &Invocation, args: &PushArgs) -> Resu
     };
     crate::target_line::announce(ui, Some(&repository.project))?;
     let mut steps = Steps::new(ui, repository.name.as_str().len());
-    let upload = Upload { image: &image, repository: &repository, tag: name.reference(), source: None };
-    let sent = upload.send(ui, &mut steps, api, &known).await?;
+    let upload =
+        Upload { to: Destination::choose(api, &known, repository), tag: name.reference(), source: None };
+    let sent = upload.send(ui, &mut steps, &image).await?;
     await_copies(ui, &mut steps, api, &sent).await?;
     ui.answer(&serde_json::json!({ "image": sent }), |_, _| format!("{name}\n"))
 }
@@ -161,6 +167,14 @@ async fn open(source: &str, platform: &str) -> Result<LocalImage, CliError> {
             .hint(format!("run `docker pull --platform {platform} IMAGE`, and save it again")),
         _ => failed().source(&error),
     })
+}
+
+fn unreadable(error: &ArchiveError) -> CliError {
+    let hint = match error {
+        ArchiveError::Temporary(_) => "make room there, or name another directory in TMPDIR",
+        _ => "check that nothing changes the image or its file, and run the command again",
+    };
+    CliError::new(Exit::Failed, "the image can't be prepared for the upload").source(error).hint(hint)
 }
 
 /// Reads `web`, `shop/web:v2` or `mill.local/shop/web`.

@@ -43,6 +43,11 @@ impl Steps {
         ui.say(&self.line(verb, detail))
     }
 
+    pub(crate) fn warn(&mut self, ui: &mut Ui<'_>, message: &str) -> Result<(), CliError> {
+        self.clear();
+        ui.say(&format!("warning: {}", printable(message)))
+    }
+
     fn clear(&mut self) {
         self.live.iter_mut().for_each(|live| live.draw(&[]));
     }

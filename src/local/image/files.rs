@@ -180,7 +180,7 @@ fn image_of_layer(file: File) -> Result<LocalImage, ArchiveError> {
     let layer = Extent::whole(file)?;
     let diff = digest_of(layer.clone())?;
     let config = json!({"os": "linux", "architecture": "", "rootfs": {"type": "layers", "diff_ids": [diff]}});
-    LocalImage::assemble(Extent::whole(spool(config.to_string().as_bytes())?)?, &[layer])
+    LocalImage::assemble(Extent::whole(spool(config.to_string().as_bytes())?)?, vec![Some(layer)])
 }
 
 fn unreadable(path: &Path) -> impl FnOnce(io::Error) -> LocalFilesError {

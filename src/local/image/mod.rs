@@ -6,6 +6,7 @@
 
 pub mod delta;
 mod files;
+mod layer;
 mod select;
 
 use std::collections::BTreeMap;
@@ -14,29 +15,33 @@ use std::io::{self, BufReader, Read, Seek as _};
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
-use flate2::Compression;
 use flate2::read::MultiGzDecoder;
-use flate2::write::GzEncoder;
-use mill_model::Digest;
-use mill_model::limits::{IMAGE_LAYERS_MAX, MANIFEST_BYTES_MAX};
+
+use mill_model::limits::{IMAGE_CONFIG_BYTES_MAX, IMAGE_LAYERS_MAX, MANIFEST_BYTES_MAX};
+use mill_model::{BlobDescriptor, Digest};
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 use thiserror::Error;
 
 pub use self::files::{CONTENT, LocalFiles, LocalFilesError};
+pub use self::layer::{LayerDelta, LocalBlob, LocalLayer, compress_all};
 
 /// The first bytes of compressed streams.
 pub const GZIP: [u8; 2] = [0x1f, 0x8b];
 pub const ZSTD: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
 
+const CONFIG_TYPE: &str = "application/vnd.oci.image.config.v1+json";
+
 /// An image on this machine, ready to be sent.
 #[derive(Debug)]
 pub struct LocalImage {
-    pub manifest: String,
     /// The name that its archive gives it.
     pub name: Option<String>,
-    blobs: BTreeMap<Digest, Extent>,
+    pub config: LocalBlob,
+    /// The lowest first.
+    pub layers: Vec<LocalLayer>,
 }
 
 #[derive(Debug, Error)]
@@ -51,12 +56,25 @@ pub enum ArchiveError {
     Count(usize),
     #[error("it has {0} layers, more than can be stacked")]
     Layers(usize),
+    #[error("its config lists {listed} layers, but it has {found}")]
+    LayerCount { listed: usize, found: usize },
     #[error("it is made for {found}, and the cluster's nodes are {wanted}")]
     Platform { found: String, wanted: String },
     #[error("it lists an image for {0}, but lacks its data")]
     Incomplete(String),
     #[error("a temporary file can't be written in {}", temporary_directory().display())]
     Temporary(#[source] io::Error),
+}
+
+/// The part of an image's config that lists its layers.
+#[derive(Deserialize)]
+struct ImageConfig {
+    rootfs: RootFs,
+}
+
+#[derive(Deserialize)]
+struct RootFs {
+    diff_ids: Option<Vec<Digest>>,
 }
 
 /// A stretch of a file.
@@ -114,61 +132,48 @@ impl LocalImage {
         Self::of(&Members::Archive(list(&Arc::new(file))?), platform)
     }
 
-    /// Returns at most `most` bytes of a blob.
-    ///
-    /// # Errors
-    /// The image has no such blob, or the disk fails.
-    pub fn read(&self, digest: &Digest, offset: u64, most: u64) -> io::Result<Vec<u8>> {
-        let blob = self.blobs.get(digest).ok_or(io::ErrorKind::NotFound)?;
-        let offset = offset.min(blob.size);
-        Extent {
-            file: Arc::clone(&blob.file),
-            start: blob.start + offset,
-            size: most.min(blob.size - offset),
-        }
-        .bytes()
-    }
-
-    /// Compressed bytes of its config and its layers.
-    pub fn size(&self) -> u64 {
-        self.blobs.values().map(|blob| blob.size).sum()
-    }
-
     fn of(members: &Members, wanted: &str) -> Result<Self, ArchiveError> {
         let listing = select::for_platform(members, wanted)?;
         if listing.layers.len() > IMAGE_LAYERS_MAX {
             return Err(ArchiveError::Layers(listing.layers.len()));
         }
-        let layers = listing.layers.iter().map(|name| members.get(name)).collect::<Result<Vec<_>, _>>()?;
+        let layers =
+            listing.layers.iter().map(|name| members.get(name).map(Some)).collect::<Result<Vec<_>, _>>()?;
         let name = listing.repo_tags.into_iter().flatten().next();
-        Ok(Self { name, ..Self::assemble(members.get(&listing.config)?, &layers)? })
+        Ok(Self { name, ..Self::assemble(members.get(&listing.config)?, layers)? })
     }
 
-    fn assemble(config: Extent, layers: &[Extent]) -> Result<Self, ArchiveError> {
-        let mut parts = vec![("config.v1+json", digest_of(config.clone())?, config)];
-        for some in layers.chunks(std::thread::available_parallelism().map_or(1, usize::from)) {
-            std::thread::scope(|scope| {
-                let threads: Vec<_> =
-                    some.iter().map(|layer| scope.spawn(|| compressed(layer.clone()))).collect();
-                let mut done = threads
-                    .into_iter()
-                    .map(|thread| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
-                done.try_for_each(|layer| layer.map(|layer| parts.push(layer)))
-            })?;
+    fn assemble(config: Extent, contents: Vec<Option<Extent>>) -> Result<Self, ArchiveError> {
+        let diff_ids = diff_ids(BufReader::new(config.clone().take(IMAGE_CONFIG_BYTES_MAX)))?;
+        if diff_ids.len() != contents.len() {
+            return Err(ArchiveError::LayerCount { listed: diff_ids.len(), found: contents.len() });
         }
-        let descriptor = |(kind, digest, extent): &(&str, Digest, Extent)| {
-            let media_type = format!("application/vnd.oci.image.{kind}");
-            json!({ "mediaType": media_type, "digest": digest, "size": extent.size })
-        };
-        let manifest = json!({
-            "schemaVersion": 2,
-            "mediaType": "application/vnd.oci.image.manifest.v1+json",
-            "config": parts.first().map(descriptor),
-            "layers": parts.iter().skip(1).map(descriptor).collect::<Vec<_>>(),
-        });
-        let blobs = parts.into_iter().map(|(_, digest, extent)| (digest, extent)).collect();
-        Ok(Self { manifest: manifest.to_string(), name: None, blobs })
+        let layers =
+            diff_ids.into_iter().zip(contents).map(|(diff_id, content)| LocalLayer { diff_id, content });
+        Ok(Self { name: None, config: LocalBlob::new(CONFIG_TYPE, config)?, layers: layers.collect() })
     }
+}
+
+/// Returns the OCI manifest of an image.
+pub fn manifest(config: &BlobDescriptor, layers: &[BlobDescriptor]) -> String {
+    let entry = |blob: &BlobDescriptor| json!({ "mediaType": blob.media_type, "digest": blob.digest, "size": blob.size });
+    let manifest = json!({
+        "schemaVersion": 2,
+        "mediaType": "application/vnd.oci.image.manifest.v1+json",
+        "config": entry(config),
+        "layers": layers.iter().map(entry).collect::<Vec<_>>(),
+    });
+    manifest.to_string()
+}
+
+/// Reads the digests of the uncompressed layers from an image's config.
+///
+/// # Errors
+/// The config is malformed.
+pub fn diff_ids(config: impl Read) -> Result<Vec<Digest>, ArchiveError> {
+    let malformed = |source| ArchiveError::Malformed { name: "config".to_owned(), source };
+    let config: ImageConfig = serde_json::from_reader(config).map_err(malformed)?;
+    Ok(config.rootfs.diff_ids.unwrap_or_default())
 }
 
 /// Reads a stream to its end, and returns its SHA-256 digest.
@@ -244,6 +249,7 @@ impl Read for Extent {
 /// Finds the files of an archive. Docker writes a layer that occurs twice as a link.
 fn list(file: &Arc<File>) -> io::Result<BTreeMap<PathBuf, Extent>> {
     let (mut members, mut links) = (BTreeMap::new(), vec![]);
+    let length = file.metadata()?.len();
     for entry in tar::Archive::new(&**file).entries_with_seek()? {
         // Its message would quote the bytes of a file that is no archive.
         let entry =
@@ -254,6 +260,9 @@ fn list(file: &Arc<File>) -> io::Result<BTreeMap<PathBuf, Extent>> {
                 links.push((clean(&path.with_file_name(&*target)), path));
             }
             Some(target) => links.push((clean(&target), path)),
+            None if entry.raw_file_position().saturating_add(entry.size()) > length => {
+                return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the archive is cut off"));
+            }
             None => {
                 _ = members.insert(
                     path,
@@ -266,21 +275,6 @@ fn list(file: &Arc<File>) -> io::Result<BTreeMap<PathBuf, Extent>> {
         members.extend(members.get(&target).cloned().map(|extent| (path, extent)));
     }
     Ok(members)
-}
-
-/// Returns a layer as it is sent, with the end of its media type.
-fn compressed(layer: Extent) -> Result<(&'static str, Digest, Extent), ArchiveError> {
-    let head = Extent { size: layer.size.min(4), ..layer.clone() }.bytes()?;
-    let (kind, layer) = match head.as_slice() {
-        head if head.starts_with(&GZIP) => ("layer.v1.tar+gzip", layer),
-        head if head == ZSTD => ("layer.v1.tar+zstd", layer),
-        _ => {
-            let mut encoder = GzEncoder::new(temporary_file()?, Compression::new(3));
-            io::copy(&mut BufReader::with_capacity(1 << 18, layer), &mut encoder).map_err(of_copying)?;
-            ("layer.v1.tar+gzip", Extent::whole(encoder.finish().map_err(of_copying)?)?)
-        }
-    };
-    Ok((kind, digest_of(layer.clone())?, layer))
 }
 
 fn spool(mut from: impl Read) -> Result<File, ArchiveError> {

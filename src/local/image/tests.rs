@@ -3,11 +3,12 @@
 use std::error::Error as _;
 use std::io::Write as _;
 
-use super::select::OciDocument;
+use flate2::Compression;
+use flate2::write::GzEncoder;
+
 use super::*;
 
 const HERE: &str = "linux/amd64";
-const CONFIG: &str = r#"{"os": "linux", "architecture": "amd64"}"#;
 
 /// A content that begins with `->` is a link.
 fn archive(members: &[(&str, &str)]) -> Vec<u8> {
@@ -31,11 +32,13 @@ fn read(bytes: &[u8], platform: &str) -> Result<LocalImage, ArchiveError> {
 }
 
 fn of_docker() -> Vec<u8> {
+    let diff_id = digest_of(&b"files"[..]).unwrap();
+    let config = json!({"os": "linux", "architecture": "amd64", "rootfs": {"diff_ids": [diff_id, diff_id]}});
     let listing =
         r#"[{"Config": "c.json", "Layers": ["a/layer.tar", "b/layer.tar"], "RepoTags": ["web:v1"]}]"#;
     archive(&[
         ("manifest.json", listing),
-        ("c.json", CONFIG),
+        ("c.json", &config.to_string()),
         ("b/layer.tar", "->../a/layer.tar"),
         ("./a/layer.tar", "files"),
     ])
@@ -43,17 +46,18 @@ fn of_docker() -> Vec<u8> {
 
 #[test]
 fn archive_of_docker_gives_the_same_compressed_image_every_time() {
+    let compress = |image: &LocalImage| compress_all(&Vec::from_iter(&image.layers)).unwrap();
     let image = read(&of_docker(), HERE).unwrap();
-    let manifest: OciDocument = serde_json::from_str(&image.manifest).unwrap();
-    let layers: Vec<Digest> = manifest.layers.into_iter().map(|layer| layer.digest).collect();
-    assert_eq!((image.name.as_deref(), &layers[0]), (Some("web:v1"), &layers[1]));
-    assert_eq!(image.read(&manifest.config.unwrap().digest, 2, 2).unwrap(), b"os");
-    let layer = image.read(&layers[0], 0, u64::MAX).unwrap();
-    assert_eq!(digest_of(&*layer).unwrap(), layers[0]);
-    assert_eq!(io::read_to_string(MultiGzDecoder::new(&*layer)).unwrap(), "files");
+    let layers = compress(&image);
+    assert_eq!((image.name.as_deref(), &layers[0].descriptor), (Some("web:v1"), &layers[1].descriptor));
+    let layer = layers[0].read(0, u64::MAX).unwrap();
+    assert_eq!(layers[0].read(2, 3).unwrap(), layer[2..5]);
+    assert_eq!(digest_of(&*layer).unwrap(), layers[0].descriptor.digest);
+    assert_eq!(digest_of(MultiGzDecoder::new(&*layer)).unwrap(), image.layers[0].diff_id);
+
     let mut zipped = GzEncoder::new(vec![], Compression::fast());
     zipped.write_all(&of_docker()).unwrap();
-    assert_eq!(read(&zipped.finish().unwrap(), HERE).unwrap().manifest, image.manifest);
+    assert_eq!(compress(&read(&zipped.finish().unwrap(), HERE).unwrap())[0].descriptor, layers[0].descriptor);
 }
 
 /// An archive of Docker with containerd's image store, on a machine of the first platform. A platform that ends with `?` is
@@ -70,7 +74,9 @@ fn of_several(platforms: &[&str]) -> Vec<u8> {
     for text in platforms {
         let mut parts = text.trim_end_matches('?').split('/');
         let platform = json!({"os": parts.next(), "architecture": parts.next(), "variant": parts.next()});
-        let config = blob(platform.clone(), !text.ends_with('?'));
+        let mut config = platform.clone();
+        config["rootfs"] = json!({"diff_ids": [digest_of(io::empty()).unwrap()]});
+        let config = blob(config, !text.ends_with('?'));
         let manifest = json!({"config": {"digest": config}, "layers": [{"digest": config}]});
         entries.push(json!({"digest": blob(manifest, !text.ends_with('?')), "platform": platform}));
         configs.push(format!("blobs/sha256/{}", config.hex()));
@@ -88,8 +94,7 @@ fn archive_of_several_platforms_gives_the_image_that_all_nodes_run() {
         of_several(&["linux/arm64/v8", "linux/amd64/v3", "unknown/unknown", "linux/amd64", "linux/s390x?"]);
     for (wanted, variant) in [(HERE, None), ("linux/arm64", Some("v8"))] {
         let image = read(&all, wanted).unwrap();
-        let manifest: OciDocument = serde_json::from_str(&image.manifest).unwrap();
-        let config = image.read(&manifest.config.unwrap().digest, 0, u64::MAX).unwrap();
+        let config = image.config.read(0, u64::MAX).unwrap();
         let config: serde_json::Value = serde_json::from_slice(&config).unwrap();
         assert_eq!(format!("linux/{}", config["architecture"].as_str().unwrap()), wanted);
         assert_eq!((config["variant"].as_str(), image.name.as_deref()), (variant, Some("web:v1")));
