@@ -1,25 +1,24 @@
 //! Builds and sends the images of a Compose project that the cluster doesn't have.
 
-use std::collections::BTreeMap;
-
 use clap::Args;
 use mill_api::Api;
 use mill_api::images::{Image, Images};
 use mill_api::plan::{Change, Plan};
-use mill_local::builder::{Build, BuildError, Builder, CHOICE};
-use mill_local::image::LocalImage;
+use mill_local::builder::{Builder, CHOICE};
+
 use mill_model::image::DEFAULT_TAG;
 use mill_model::pushed_image::CLUSTER_REGISTRY;
-use mill_model::{Digest, ImageRef, Workload};
+use mill_model::{ImageRef, ProjectName, Workload};
 
 use super::copies::await_copies;
 use super::destination::Destination;
 use super::files::PendingFiles;
+use super::local_build;
 use super::order::{self, PlannedBuild};
 use super::push::Upload;
 use super::steps::Steps;
 use crate::config_file::Deployment;
-use crate::error::{Because, CliError};
+use crate::error::CliError;
 use crate::exit::Exit;
 use crate::ui::Ui;
 
@@ -145,65 +144,43 @@ impl PendingBuilds {
         deployment: &mut Deployment,
     ) -> Result<(), CliError> {
         self.files.upload(ui, api, deployment).await?;
-        let Some(mut known) = self.known.filter(|_| !self.builds.is_empty()) else { return Ok(()) };
-        let builder = Builder::find().await.ok_or_else(no_builder)?;
-        let widths = deployment.spec.services.iter().map(|service| service.name.as_str().len());
-        let mut steps = Steps::new(ui, widths.max().unwrap_or_default());
-        // Services often share one build.
-        let (mut built, mut pushed) = (BTreeMap::<Option<Digest>, LocalImage>::new(), vec![]);
-        for PlannedBuild { build, source, is_sent, is_base, .. } in &self.builds {
-            let repository = Workload { project: deployment.spec.name.clone(), name: build.name.clone() };
-            let published = build.spec.image.as_ref().filter(|_| self.to_registry);
-            let name = published.cloned().unwrap_or_else(|| ImageRef::pushed(&repository).to_string());
-            let (wanted, failed) =
-                (Build { spec: &build.spec, name: &name, platform: &known.platform }, |error| {
-                    build_failed(&repository, &known.platform, error)
-                });
-            if !is_sent {
-                steps.begin(ui, build.name.as_str(), "building")?;
-                builder.build_locally(wanted, &mut |line| steps.update(line)).await.map_err(failed)?;
-                steps.end(ui, "built", "as a base image")?;
-                continue;
-            }
-            if published.is_some() {
-                steps.begin(ui, build.name.as_str(), "building")?;
-                builder.publish(wanted, &mut |line| steps.update(line)).await.map_err(failed)?;
-                steps.end(ui, "pushed", &name)?;
-                deployment.set_image(
-                    &build.users,
-                    &name.parse().map_err(|error| {
-                        CliError::usage(format!("`{name}` names no image")).source(&error)
-                    })?,
-                );
-                continue;
-            }
-            let image = match built.remove(source).filter(|_| source.is_some() && !is_base) {
-                Some(image) => image,
-                None => {
-                    steps.begin(ui, build.name.as_str(), "building")?;
-                    let archive =
-                        builder.build(wanted, &mut |line| steps.update(line)).await.map_err(failed)?;
-
-                    let image = LocalImage::from_file(archive, &known.platform)
-                        .map_err(|error| failed(error.into()))?;
-                    steps.end(ui, "built", &format!("with {}", builder.program())).map(|()| image)?
-                }
-            };
-            let upload = Upload {
-                to: Destination::choose(api, &known, repository),
-                tag: DEFAULT_TAG,
-                source: source.clone(),
-            };
-            let sent = upload.send(ui, &mut steps, &image).await?;
-            deployment.set_image(&build.users, &sent);
-            pushed.push(sent);
-            built.insert(source.clone(), image);
-            known = api.images().await?;
+        let Some(known) = self.known else { return Ok(()) };
+        if self.builds.is_empty() {
+            return Ok(());
         }
-        for image in &pushed {
-            await_copies(ui, &mut steps, api, image).await?;
+
+        let widths = deployment.spec.services.iter().map(|service| service.name.as_str().len());
+        let steps = Steps::new(ui, widths.max().unwrap_or_default());
+        let mut run =
+            BuildRun { ui, api, steps, project: deployment.spec.name.clone(), platform: known.platform };
+        let builder = Builder::find().await.ok_or_else(no_builder)?;
+        let images = local_build::run(&mut run, builder, &self.builds, self.to_registry).await?;
+
+        for (planned, image) in images {
+            deployment.set_image(&planned.build.users, &image);
+            await_copies(run.ui, &mut run.steps, api, &image).await?;
         }
         Ok(())
+    }
+}
+
+/// The cluster and the output that the builds of one command share.
+pub(super) struct BuildRun<'a, 'ui> {
+    pub(super) ui: &'a mut Ui<'ui>,
+    pub(super) api: &'a Api,
+    pub(super) steps: Steps,
+    pub(super) project: ProjectName,
+    pub(super) platform: String,
+}
+
+impl BuildRun<'_, '_> {
+    pub(super) fn repository(&self, planned: &PlannedBuild) -> Workload {
+        Workload { project: self.project.clone(), name: planned.build.name.clone() }
+    }
+
+    pub(super) async fn upload(&self, planned: &PlannedBuild) -> Result<Upload<'static>, CliError> {
+        let to = Destination::choose(self.api, &self.api.images().await?, self.repository(planned));
+        Ok(Upload { to, tag: DEFAULT_TAG, source: planned.source.clone() })
     }
 }
 
@@ -211,28 +188,4 @@ fn no_builder() -> CliError {
     CliError::new(Exit::Failed, "`build` needs Docker, Podman, Buildah or BuildKit on this machine")
         .because(format!("none of them answers this user; {CHOICE} may name `docker`, `podman`, `buildah` or `buildctl`"))
         .hint("or send what another machine built: `mill image push FILE.tar NAME`, then `mill up --image NAME=mill.local/PROJECT/NAME`")
-}
-
-fn build_failed(repository: &Workload, platform: &str, error: BuildError) -> CliError {
-    let hint = if error.lacks_emulation() {
-        format!(
-            "the nodes are {platform}; if the builder is another platform, it needs QEMU's emulators \
-             (the package qemu-user-static); nothing was deployed"
-        )
-    } else {
-        "fix the errors above; nothing was deployed".to_owned()
-    };
-    let failed = CliError::new(Exit::Failed, format!("the image of {} can't be built", repository.name));
-    with_cause(failed.hint(hint), error)
-}
-
-/// Adds a builder's error with its last lines.
-pub(super) fn with_cause(failed: CliError, error: BuildError) -> CliError {
-    let mut failed = failed.source(&error);
-    if let (BuildError::Failed { lines, .. }, Some(Because { log_tail, .. })) =
-        (error, failed.because.last_mut())
-    {
-        *log_tail = lines;
-    }
-    failed
 }

@@ -5,6 +5,8 @@ use std::cmp::Reverse;
 use mill_api::images::{Image, Images};
 use mill_api::layers::{FIND, FoundLayers, LayerQuery};
 use mill_api::{Api, ClientError, Code};
+use mill_local::builder::BuilderImage;
+use mill_local::image::LocalImage;
 use mill_model::{Digest, ImageRef, NodeName, Timings, Workload};
 use tokio::time::sleep;
 
@@ -31,6 +33,19 @@ impl Destination {
         self.api = self.api.clone().of_node(node);
     }
 
+    /// Exports the layers that the node lacks. `None` if a full export is needed, or is faster because the node has no layer.
+    pub(super) async fn export_missing(
+        &mut self,
+        image: &BuilderImage,
+    ) -> Result<Option<LocalImage>, CliError> {
+        Ok(match self.find_layers(image.diff_ids.clone()).await? {
+            Some(stored) if !stored.found.is_empty() => {
+                image.export(|id| !stored.found.contains_key(id)).await
+            }
+            _ => None,
+        })
+    }
+
     /// Returns `None` if the node's version can't search for layers.
     pub(super) async fn find_layers(
         &mut self,
@@ -46,7 +61,7 @@ impl Destination {
                 }
                 Err(ClientError::Refused(error)) if error.code == Code::NotFound => return Ok(None),
                 Err(error) if error.is_transient() && attempts < ATTEMPTS_MAX => {
-                    sleep(Timings::default().reconnect_delay(attempts)).await
+                    sleep(Timings::default().reconnect_delay(attempts)).await;
                 }
                 Err(error) => return Err(error.into()),
             }

@@ -4,6 +4,7 @@ mod build;
 mod copies;
 mod destination;
 mod files;
+mod local_build;
 mod order;
 mod push;
 mod steps;
@@ -14,7 +15,7 @@ use std::path::Path;
 use clap::{Args, Subcommand};
 use mill_api::images::Image;
 use mill_config::authoring::likeness;
-use mill_local::builder::Builder;
+use mill_local::builder::{Builder, BuilderImage};
 use mill_local::image::{ArchiveError, LocalImage};
 use mill_model::pushed_image::CLUSTER_REGISTRY;
 use mill_model::{ImageRef, Workload};
@@ -112,8 +113,15 @@ async fn push(ui: &mut Ui<'_>, invocation: &Invocation, args: &PushArgs) -> Resu
     let api = &invocation.api()?;
     let named = args.name.as_deref().map(|name| target(invocation, name)).transpose()?;
     let known = api.images().await?;
-    let image = open(&args.source, &known.platform).await?;
-    let own = image.name.as_deref().and_then(|name| name.rsplit('/').next());
+    let source = match in_builder(&args.source, &known.platform).await {
+        Some(stored) => PushSource::Builder(stored),
+        None => PushSource::Archive(open(&args.source, &known.platform).await?),
+    };
+    let own = match &source {
+        PushSource::Builder(_) => Some(&args.source),
+        PushSource::Archive(image) => image.name.as_ref(),
+    };
+    let own = own.and_then(|name| name.rsplit('/').next());
     let own = own
         .map(|name| name.split_once(':').unwrap_or((name, "latest")))
         .and_then(|(name, tag)| Some(format!("{}:{tag}", likeness(name)?)));
@@ -127,11 +135,36 @@ async fn push(ui: &mut Ui<'_>, invocation: &Invocation, args: &PushArgs) -> Resu
     };
     crate::target_line::announce(ui, Some(&repository.project))?;
     let mut steps = Steps::new(ui, repository.name.as_str().len());
-    let upload =
-        Upload { to: Destination::choose(api, &known, repository), tag: name.reference(), source: None };
+    let mut to = Destination::choose(api, &known, repository);
+    let exported = match source {
+        PushSource::Builder(stored) => to.export_missing(&stored).await?,
+        PushSource::Archive(image) => Some(image),
+    };
+    let image = match exported {
+        Some(image) => image,
+        None => open(&args.source, &known.platform).await?,
+    };
+    let upload = Upload { to, tag: name.reference(), source: None };
     let sent = upload.send(ui, &mut steps, &image).await?;
     await_copies(ui, &mut steps, api, &sent).await?;
     ui.answer(&serde_json::json!({ "image": sent }), |_, _| format!("{name}\n"))
+}
+
+enum PushSource {
+    Builder(BuilderImage),
+    Archive(LocalImage),
+}
+
+fn is_file_name(source: &str) -> bool {
+    source == "-" || Path::new(source).exists() || source.starts_with(['.', '/']) || source.contains(".tar")
+}
+
+/// Finds an image from which single layers can be exported.
+async fn in_builder(source: &str, platform: &str) -> Option<BuilderImage> {
+    if is_file_name(source) {
+        return None;
+    }
+    Builder::find().await?.inspect(source).await.filter(|image| image.platform == platform)
 }
 
 async fn open(source: &str, platform: &str) -> Result<LocalImage, CliError> {
@@ -141,16 +174,14 @@ async fn open(source: &str, platform: &str) -> Result<LocalImage, CliError> {
     };
     let read = match source {
         "-" => LocalImage::from_stdin(platform),
-        path if Path::new(path).exists() || path.starts_with(['.', '/']) || path.contains(".tar") => {
-            LocalImage::open(Path::new(path), platform)
-        }
+        path if is_file_name(path) => LocalImage::open(Path::new(path), platform),
         name => {
             let builder = Builder::find().await.filter(|builder| *builder != Builder::Buildctl);
             let builder = builder.ok_or_else(|| {
                 failed().because("it is no file, and no Docker, Podman or Buildah answers here")
             })?;
             LocalImage::from_file(
-                builder.save(name).await.map_err(|error| build::with_cause(failed(), error))?,
+                builder.save(name).await.map_err(|error| local_build::with_cause(failed(), error))?,
                 platform,
             )
         }

@@ -3,6 +3,7 @@
 mod arguments;
 mod bases;
 mod environment;
+mod export;
 mod ignore;
 mod source;
 #[cfg(test)]
@@ -21,6 +22,7 @@ use tokio::process::Command;
 use tokio::sync::mpsc;
 
 pub use self::bases::base_images;
+pub use self::export::BuilderImage;
 pub use self::source::source_digest;
 use crate::image::{ArchiveError, temporary_file};
 
@@ -102,19 +104,23 @@ impl Builder {
         }
     }
 
-    /// Builds an image, and returns its archive. `heard` gets each line of the builder.
+    /// Builds an image into the builder's store, or returns its archive if the builder has no store. `heard` gets each line of the builder.
     ///
     /// # Errors
     /// The build fails.
-    pub async fn build(self, build: Build<'_>, heard: &mut dyn FnMut(&str)) -> Result<File, BuildError> {
+    pub async fn build(
+        self,
+        build: Build<'_>,
+        heard: &mut dyn FnMut(&str),
+    ) -> Result<Option<File>, BuildError> {
         if self != Self::Buildctl {
             self.run_build(build, &[], None, heard).await?;
-            return self.save(build.name).await;
+            return Ok(None);
         }
         let archive = temporary_file()?;
         self.run_build(build, &[format!("--output=type=docker,name={}", build.name)], Some(&archive), heard)
             .await?;
-        Ok(archive)
+        Ok(Some(archive))
     }
 
     /// Builds an image into the builder's own store, so that later builds can use it as their base.

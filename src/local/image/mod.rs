@@ -7,6 +7,7 @@
 pub mod delta;
 mod files;
 mod layer;
+pub(crate) mod receiver;
 mod select;
 
 use std::collections::BTreeMap;
