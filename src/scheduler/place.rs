@@ -12,7 +12,7 @@
 //!   is being drained isn't an empty zone.
 
 use std::cmp::Ordering;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use mill_model::limits::PREVIEWS_PER_NODE_MAX;
 use mill_model::names::VolumeName;
@@ -151,6 +151,8 @@ pub struct CandidateNodes<'a> {
     failing: Vec<usize>,
     /// Positions of nodes that are chosen just before those, because the project's data is elsewhere.
     distant: Vec<usize>,
+    /// Nodes that have the image. Among those with equally few replicas, they come first.
+    with_image: BTreeSet<NodeId>,
     policy: PlacementPolicy,
 }
 
@@ -184,8 +186,18 @@ impl<'a> CandidateNodes<'a> {
         let open = nodes.iter().enumerate().filter_map(may).collect();
         let counts = vec![0; all + 1 + known.len()];
         let (closed, policy) = (BTreeMap::new(), PlacementPolicy::Spread);
-        let mut sites =
-            Self { request, open, closed, groups, levels, counts, failing: vec![], distant: vec![], policy };
+        let mut sites = Self {
+            request,
+            open,
+            closed,
+            groups,
+            levels,
+            counts,
+            failing: vec![],
+            distant: vec![],
+            with_image: BTreeSet::new(),
+            policy,
+        };
         for node in there {
             // A replica may be on a node that is gone from the list.
             if let Ok(at) = nodes.binary_search_by_key(&node, |view| view.id) {
@@ -267,6 +279,11 @@ impl<'a> CandidateNodes<'a> {
     }
 
     #[must_use]
+    pub fn with_image_on(self, nodes: BTreeSet<NodeId>) -> Self {
+        Self { with_image: nodes, ..self }
+    }
+
+    #[must_use]
     pub fn with_policy(self, policy: PlacementPolicy) -> Self {
         Self { policy, ..self }
     }
@@ -282,6 +299,7 @@ impl<'a> CandidateNodes<'a> {
         // The first of equals has the lowest id.
         let best = loads.min_by(|(a, low), (b, high)| {
             let rank = |at| (self.failing.contains(at), self.distant.contains(at));
+            let lacks_image = |at: &usize| !self.with_image.contains(&nodes[*at].id);
             let by_load = match self.policy {
                 PlacementPolicy::Spread => low.cmp(high),
                 PlacementPolicy::Pack => high.cmp(low),
@@ -290,6 +308,7 @@ impl<'a> CandidateNodes<'a> {
             rank(a)
                 .cmp(&rank(b))
                 .then_with(|| self.replicas(*a).cmp(self.replicas(*b)))
+                .then(lacks_image(a).cmp(&lacks_image(b)))
                 .then(by_previews)
                 .then(by_load)
         });

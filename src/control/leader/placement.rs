@@ -13,7 +13,9 @@ use mill_fsm::{Alloc, Cluster, Node, Runnable, Version};
 use mill_model::node::device_kind;
 use mill_model::ports::Port;
 use mill_model::spec::DeviceRequest;
-use mill_model::{AllocId, ContainerSpec, DeployId, NodeId, Phase, ProjectName, ProjectSpec, Workload};
+use mill_model::{
+    AllocId, ContainerSpec, DeployId, ImageRef, NodeId, Phase, ProjectName, ProjectSpec, Workload,
+};
 use mill_scheduler::{
     CandidateNodes, NodeMismatch, NodeUnavailable, NodeView, Request, Unplaceable, VolumeSite,
 };
@@ -106,6 +108,10 @@ impl<'a> PlacementRequest<'a> {
             count => candidates
                 .without(nodes, |node| disks::mismatch(cluster, node, count + volumes.new_disks(node))),
         };
+        // A task's first volume would tie services to its node, which matters for longer than a pull.
+        if matches!(self.runnable, Runnable::Task(_)) && container.persistent_volumes().next().is_none() {
+            candidates = candidates.with_image_on(nodes_with_image(cluster, self.workload, &container.image));
+        }
         if volumes.can_join_data(project, container)
             && let Some(spec) = coming_spec(cluster, project)
         {
@@ -117,6 +123,26 @@ impl<'a> PlacementRequest<'a> {
             None => candidates,
         }
     }
+}
+
+/// Returns the nodes that have started an image for a task, or for a service of its project.
+fn nodes_with_image(cluster: &Cluster, task: &Workload, image: &ImageRef) -> BTreeSet<NodeId> {
+    let services =
+        cluster.projects.get(&task.project).into_iter().flat_map(|project| project.services.values());
+    let mut users: Vec<Workload> = services
+        .filter(|service| service.spec.container.image == *image)
+        .map(|service| Workload { project: task.project.clone(), name: service.spec.name.clone() })
+        .collect();
+    users.push(task.clone());
+
+    let has_image = |alloc: &&Arc<Alloc>| {
+        matches!(alloc.status.phase, Phase::Running | Phase::Healthy | Phase::Unhealthy | Phase::Completed)
+            && cluster
+                .runnables
+                .get(&alloc.version.hash)
+                .is_some_and(|runnable| runnable.container().image == *image)
+    };
+    users.iter().flat_map(|user| cluster.allocs_of(user)).filter(has_image).map(|alloc| alloc.node).collect()
 }
 
 /// Returns a reason if a sidecar's owner doesn't run on a node.

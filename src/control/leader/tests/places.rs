@@ -120,6 +120,24 @@ fn tasks_that_are_asked_for_at_once_go_to_different_nodes() {
     assert_eq!(world.spread("shop/job").len(), 5);
 }
 
+#[test]
+fn task_prefers_the_node_that_has_its_image_to_an_empty_one() {
+    let mut world = zones();
+    world.begin(&project("shop", vec![placed("w1", 1, vec![only("b")])], vec![]), DeployKind::Deploy);
+    world.decide();
+    world.settle("shop/web");
+    for (name, image) in [("same", "w1"), ("other", "job1")] {
+        let id = format!("{name}-aaaa").parse().unwrap();
+        let spec = Arc::new(task(name, image));
+        world
+            .apply(Command::SpawnTask { id, project: "shop".parse().unwrap(), spec, by: String::new() })
+            .unwrap();
+    }
+    world.decide();
+    assert_eq!(world.spread("shop/same"), world.spread("shop/web"));
+    assert_ne!(world.spread("shop/other"), world.spread("shop/web"));
+}
+
 /// Has a replica's node give it back.
 fn give_back(world: &mut World, id: &AllocId) {
     let alloc = &world.cluster.allocs[id];
