@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use mill_api::Api;
+use mill_model::builder::{BuilderSetting, DEFAULT_IMAGE};
 use mill_model::{ClusterSettings, IpNet, NODE_TIMEOUT_SECONDS, PlacementPolicy, SettingsChange};
 
 use super::connection::ConnectionArgs;
@@ -25,6 +26,7 @@ pub(crate) struct SettingsArgs {
     pub(crate) reach: ConnectionArgs,
 }
 
+const BUILDER: &str = "builder";
 const PLACEMENT: &str = "placement";
 const REBALANCE: &str = "rebalance";
 const CONTAINER_IPV6: &str = "container-ipv6";
@@ -41,6 +43,7 @@ fn parse(text: &str) -> Result<SettingsChange, String> {
     let wrong = |values: &str| Err(format!("{name} is {values}, for example `{name}={}`", first(values)));
     let change = SettingsChange::default();
     match (name, value.to_ascii_lowercase().as_str()) {
+        (BUILDER, _) => Ok(SettingsChange { builder: Some(builder(value)?), ..change }),
         (PLACEMENT, "spread") => Ok(SettingsChange { placement: Some(PlacementPolicy::Spread), ..change }),
         (PLACEMENT, "pack") => Ok(SettingsChange { placement: Some(PlacementPolicy::Pack), ..change }),
         (PLACEMENT, _) => wrong("spread or pack"),
@@ -79,8 +82,21 @@ fn parse(text: &str) -> Result<SettingsChange, String> {
         (TRUSTED_PROXIES, list) => Ok(SettingsChange { trusted_proxies: Some(networks(list)?), ..change }),
         _ => Err(format!(
             "there is no setting `{name}`: the settings are {PLACEMENT}, {REBALANCE}, {ISOLATE}, {NODE_TIMEOUT}, {TRUSTED_PROXIES}, \
-             {LOG_RETENTION}, {LOG_SIZE}, {CONTAINER_IPV6} and {CONTAINER_NETWORK}"
+             {LOG_RETENTION}, {LOG_SIZE}, {BUILDER}, {CONTAINER_IPV6} and {CONTAINER_NETWORK}"
         )),
+    }
+}
+
+fn builder(value: &str) -> Result<BuilderSetting, String> {
+    let image = match value.to_ascii_lowercase().as_str() {
+        "off" | "false" | "no" | "none" => return Ok(BuilderSetting::Off),
+        "on" | "true" | "yes" => DEFAULT_IMAGE,
+        _ => value,
+    };
+    match image.parse() {
+        // A misspelled `off` would be a valid name of an image.
+        Ok(parsed) if image.contains('/') => Ok(BuilderSetting::Image(Box::new(parsed))),
+        _ => Err(format!("{BUILDER} is on, off, or an image with Buildah, such as `{DEFAULT_IMAGE}`")),
     }
 }
 
@@ -125,6 +141,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &SettingsArgs) -> Resu
         log_retention_seconds: next.log_retention_seconds.or(all.log_retention_seconds),
         log_bytes: next.log_bytes.or(all.log_bytes),
         container_ipv6: next.container_ipv6.or(all.container_ipv6),
+        builder: next.builder.clone().or(all.builder),
     };
     let settings = match args.changes.is_empty() {
         true => api.settings().await?,
@@ -179,6 +196,12 @@ fn table(settings: &ClusterSettings, terminal: &Terminal) -> String {
         ("off", "containers in private mode have only IPv4")
     };
     table.row().cell(CONTAINER_IPV6).cell(ipv6).cell(meaning);
+    match settings.builder.image() {
+        Some(image) => {
+            table.row().cell(BUILDER).cell(image.to_string()).cell("deployers can build images on a node")
+        }
+        None => table.row().cell(BUILDER).cell("off").cell("images are built only on the client's machine"),
+    };
     if let Some(range) = settings.container_network {
         table
             .row()
@@ -207,6 +230,7 @@ mod tests {
             log_retention_seconds: 14 * 86_400,
             log_bytes: mill_model::Bytes(1 << 30),
             container_ipv6: false,
+            builder: builder("on").unwrap(),
             container_network: "172.16.0.0/16".parse().ok(),
         };
         let shown = table(&settings, &fixtures::terminal());
@@ -220,6 +244,7 @@ mod tests {
     fn unusable_setting_is_refused_with_what_would_do() {
         for (typed, expected) in [
             ("placement", "placement is spread or pack, for example `placement=spread`"),
+            ("builder=of", "builder is on, off, or an image"),
             ("rebalance=maybe", "rebalance is on or off"),
             ("trusted-proxies=10.0.0.0/8,lb.internal", "`lb.internal` is no address"),
             ("trusted-proxies=", "or `none`"),

@@ -56,7 +56,8 @@ use crate::{DataCommand, NewDeploy};
 /// 24. Containers of previews. Grants of tokens. Choices in origins. Routes with `forward-auth`. DNS providers. Volumes that wait
 ///     for a task.
 /// 25. AppArmor profiles, log sizes, MTUs and mount propagation of containers. IPv6 in private mode.
-pub const LEVEL: u32 = 25;
+/// 26. Builders.
+pub const LEVEL: u32 = 26;
 
 /// The first at which a node may say what it is known by in the mesh.
 pub const MESH_KEYS: u32 = 4;
@@ -260,6 +261,9 @@ pub const HOST_OPTIONS: u32 = 25;
 /// The first level at which containers in private mode can have IPv6.
 pub const CONTAINER_IPV6: u32 = 25;
 
+/// The first level at which nodes build images.
+const BUILDERS: u32 = 26;
+
 /// Levels before this one have no cluster any more: what they know isn't told apart from it.
 const OLDEST: u32 = 2;
 
@@ -421,6 +425,7 @@ fn settings_level(change: &SettingsChange) -> u32 {
     highest([
         (LOG_RETENTION, change.log_retention_seconds.is_some() || change.log_bytes.is_some()),
         (CONTAINER_NETWORK, change.container_network.is_some()),
+        (BUILDERS, change.builder.is_some()),
         (CONTAINER_IPV6, change.container_ipv6.is_some()),
         (NODE_TIMEOUT, change.node_timeout_seconds.is_some()),
         (ACCESS_RULES, change.isolate.is_some()),

@@ -8,6 +8,7 @@ pub mod advice;
 pub mod alloc;
 pub mod backup;
 pub mod basic_auth;
+pub mod builder;
 pub mod choices;
 pub mod cloud;
 mod commit;

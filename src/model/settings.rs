@@ -7,6 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::Bytes;
+use crate::builder::BuilderSetting;
 
 /// Valid node timeouts in seconds. Failure detection needs the minimum anyway. The maximum catches a wrong unit.
 pub const NODE_TIMEOUT_SECONDS: RangeInclusive<u32> = 3..=600;
@@ -57,6 +58,8 @@ pub struct ClusterSettings {
     /// True if containers in private mode connect out over IPv6 where their node can. An upgrade leaves it off.
     #[serde(default)]
     pub container_ipv6: bool,
+    #[serde(default)]
+    pub builder: BuilderSetting,
 }
 
 impl Default for ClusterSettings {
@@ -71,6 +74,7 @@ impl Default for ClusterSettings {
             log_retention_seconds: default_log_retention(),
             log_bytes: default_log_bytes(),
             container_ipv6: false,
+            builder: BuilderSetting::Off,
         }
     }
 }
@@ -89,6 +93,7 @@ impl ClusterSettings {
             log_retention_seconds: change.log_retention_seconds.unwrap_or(self.log_retention_seconds),
             log_bytes: change.log_bytes.unwrap_or(self.log_bytes),
             container_ipv6: change.container_ipv6.unwrap_or(self.container_ipv6),
+            builder: change.builder.as_ref().unwrap_or(&self.builder).clone(),
         }
     }
 }
@@ -134,4 +139,6 @@ pub struct SettingsChange {
     /// It applies to each container at its next start.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub container_ipv6: Option<bool>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub builder: Option<BuilderSetting>,
 }

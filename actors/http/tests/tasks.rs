@@ -33,7 +33,7 @@ async fn room() -> TestApi {
         vec![EnvVar { name: "A".into(), value: Template { parts: vec![Part::Text("1".into())] } }];
     world.deploy(&project("shop", vec![service("web", "web:1", 1)], vec![migrate]));
     world.fails.push(("broken".into(), Failure::Exited { code: 3 }));
-    TestApi::new(world).await
+    Box::pin(TestApi::new(world)).await
 }
 
 fn refused(error: ClientError) -> (Code, String) {

@@ -7,7 +7,7 @@ use mill_model::spec::{MountAccess, NetworkOptions, OnFailure, Place, Probe, Pro
 use mill_model::{ContainerSpec, ProjectSpec, ServiceSpec, TaskSpec};
 
 use super::{
-    ACCESS_RULES, APPLICATIONS, BACKUP_SETS, CONTAINER_NETWORK, DISK_LIMITS, DOCKER_LIFECYCLE,
+    ACCESS_RULES, APPLICATIONS, BACKUP_SETS, BUILDERS, CONTAINER_NETWORK, DISK_LIMITS, DOCKER_LIFECYCLE,
     DOCKER_OPTIONS, FORWARD_AUTH, GRANTS, HEALTH_ANSWERS, HOST_OPTIONS, MONITORED_UPDATES, MOUNT_ACCESS,
     NEW_PRIVILEGES, PREVIEW_PRIORITY, PROXIES, REMOTE_VOLUMES, REPLICA_DATA, ROUTES, SERVICE_ADDRESSES,
     SHARED_VOLUMES, SHM_SIZES, STANDBYS, TASK_INPUT, TRANSFERS, TRIALS, VOLUMES, highest,
@@ -56,6 +56,7 @@ pub(super) fn project_level(project: &ProjectSpec) -> u32 {
 
 pub(super) fn task_level(task: &TaskSpec) -> u32 {
     highest([
+        (BUILDERS, task.container.options.builder),
         (PREVIEW_PRIORITY, task.container.options.preview),
         (GRANTS, has_sized_anonymous_volume(&task.container)),
         (HOST_OPTIONS, has_host_options(&task.container)),

@@ -201,6 +201,7 @@ fn options() -> ContainerOptions {
     ContainerOptions {
         apparmor: Some("own".to_owned()),
         log_size: Some(Bytes(0)),
+        builder: false,
         network: mill_model::spec::NetworkOptions::default(),
         lifecycle: mill_model::spec::Lifecycle::Strict,
         max_restarts: None,

@@ -231,6 +231,9 @@ fn moves_a_replica(author: &mut Author) {
         log_retention_seconds: Some(3600),
         log_bytes: Some(Bytes(1 << 30)),
         container_ipv6: Some(true),
+        builder: Some(mill_model::builder::BuilderSetting::Image(Box::new(
+            "r.test/buildah:1".parse().unwrap(),
+        ))),
     };
     let id: AllocId = "store-2222".parse().unwrap();
     for command in [

@@ -1,5 +1,6 @@
 //! Settings of the cluster, and moves of replicas.
 
+use mill_model::builder::BuilderSetting;
 use mill_model::{Bytes, ClusterSettings, IpNet, PlacementPolicy, SettingsChange};
 use mill_protos::v1 as pb;
 use pb::rebalance_end::{Balanced, Kind, Stopped};
@@ -20,6 +21,7 @@ pub(super) fn settings_to_message(settings: &ClusterSettings) -> Option<pb::Clus
         log_retention_seconds,
         log_bytes,
         container_ipv6,
+        builder,
     } = settings;
     let defaults = ClusterSettings::default();
     (*settings != defaults).then(|| pb::ClusterSettings {
@@ -28,6 +30,7 @@ pub(super) fn settings_to_message(settings: &ClusterSettings) -> Option<pb::Clus
         trusted_proxies: networks(trusted_proxies),
         isolate: *isolate,
         container_ipv6: *container_ipv6,
+        builder_image: builder.image().map(ToString::to_string),
         node_timeout_seconds: *node_timeout_seconds,
         container_network: container_network.map(|range| range.to_string()),
         log_retention_seconds: Some(*log_retention_seconds)
@@ -41,6 +44,7 @@ pub(super) fn settings(message: &pb::ClusterSettings) -> Result<ClusterSettings,
     Ok(ClusterSettings {
         log_retention_seconds: message.log_retention_seconds.unwrap_or(defaults.log_retention_seconds),
         log_bytes: message.log_bytes.map_or(defaults.log_bytes, Bytes),
+        builder: builder(message.builder_image.as_deref())?,
         container_ipv6: message.container_ipv6,
         placement: placement(message.placement()),
         rebalance: !message.keeps_replicas,
@@ -53,6 +57,10 @@ pub(super) fn settings(message: &pb::ClusterSettings) -> Result<ClusterSettings,
             .map(|range| text(range, "network"))
             .transpose()?,
     })
+}
+
+fn builder(image: Option<&str>) -> Result<BuilderSetting, Malformed> {
+    image.map_or(Ok(BuilderSetting::Off), |image| Ok(BuilderSetting::Image(Box::new(text(image, "image")?))))
 }
 
 fn networks(all: &[IpNet]) -> Vec<String> {
@@ -94,6 +102,10 @@ impl Wire for SettingsChange {
             log_retention_seconds: self.log_retention_seconds,
             log_bytes: self.log_bytes.map(|bytes| bytes.0),
             container_ipv6: self.container_ipv6,
+            builder: self
+                .builder
+                .as_ref()
+                .map(|setting| pb::BuilderSetting { image: setting.image().map(ToString::to_string) }),
         }
     }
 }
@@ -104,6 +116,7 @@ pub(super) fn settings_change(message: pb::ChangeSettings) -> Result<SettingsCha
     Ok(SettingsChange {
         log_retention_seconds: message.log_retention_seconds,
         log_bytes: message.log_bytes.map(Bytes),
+        builder: message.builder.map(|setting| builder(setting.image.as_deref())).transpose()?,
         container_ipv6: message.container_ipv6,
         placement,
         rebalance: message.rebalance,

@@ -114,6 +114,9 @@ pub struct ContainerOptions {
     /// Size of the log of each of its output streams. With 0 a service's output is discarded. `None`: the cluster's setting.
     #[serde(default, skip_serializing_if = "super::is_default")]
     pub log_size: Option<Bytes>,
+    /// True if it builds images: it may create user namespaces, and has its project's build cache. No config sets this.
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub builder: bool,
 }
 
 impl ContainerOptions {

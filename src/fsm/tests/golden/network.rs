@@ -30,6 +30,7 @@ pub(super) fn assigns_addresses(author: &mut Author) {
         mtu: Some(1300),
     };
     task.container.options.apparmor = Some("unconfined".to_owned());
+    task.container.options.builder = true;
     task.container.options.log_size = Some(Bytes(1 << 20));
     let id: AllocId = "probe-2222".parse().unwrap();
     let workload = Workload { project: "mail".parse().unwrap(), name: task.name.clone() };
