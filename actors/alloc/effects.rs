@@ -181,7 +181,8 @@ impl<D: Drivers> Alloc<D> {
                 let pins = &assignment.container.pins;
                 let secrets = home.secrets.open(home.drivers.seal(), pins, timings.ask_deadline).await?;
                 check_data(&home, &assignment).await?;
-                let (mounts, _kept_mounted) = mounts(&home.drivers, &assignment, &timings).await?;
+                let (mut mounts, _kept_mounted) = mounts(&home.drivers, &assignment, &timings).await?;
+                mounts.extend(layer::build_cache(&home, &assignment)?);
                 let _writer_starts = prepare_directories(&home, &assignment).await?;
                 let layer = layer::make(&home.drivers, &assignment).await?;
                 let pipes = open(&home.streams, &name, &assignment, &timings).await?;

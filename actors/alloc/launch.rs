@@ -30,6 +30,8 @@ pub(super) enum LaunchError {
     NotCreated { name: String, cause: String },
     #[error("the place for what it writes outside of its volumes can't be made")]
     Layer(#[source] VolumeError),
+    #[error("the build cache can't be opened")]
+    BuildCache(#[source] std::sync::Arc<std::io::Error>),
     #[error(
         "its node has no free address in the container network; a node has 1,021, and a /16 is enough for 64 nodes"
     )]

@@ -8,6 +8,7 @@ use mill_drivers::containers::{Mount, MountOwner, Seed};
 use mill_drivers::images::Images as _;
 use mill_drivers::node_drivers::Drivers;
 use mill_drivers::volumes::{EphemeralVolumes as _, VolumeError};
+use mill_model::builder::CACHE_PATH;
 use mill_model::spec::{VolumeKind, VolumeMount};
 use mill_model::{AllocId, ContainerSpec};
 
@@ -25,6 +26,28 @@ pub(super) async fn make<D: Drivers>(
     }
     let made = drivers.scratch().make_layer(assignment.layer_owner(), container.disk).await;
     made.map(Some).map_err(LaunchError::Layer)
+}
+
+/// Returns the mount of a builder's cache, unless the builder has a temporary volume there.
+pub(super) fn build_cache<D>(
+    home: &AllocContext<D>,
+    assignment: &Assignment,
+) -> Result<Option<Mount>, LaunchError> {
+    let container = &assignment.container;
+    if !container.options.builder || container.mount_paths().any(|path| path == CACHE_PATH) {
+        return Ok(None);
+    }
+    let source = home
+        .build_caches
+        .open(&assignment.workload.project)
+        .map_err(|error| LaunchError::BuildCache(error.into()))?;
+    Ok(Some(Mount {
+        source,
+        path: CACHE_PATH.to_owned(),
+        read_only: false,
+        owner: MountOwner::Unchanged,
+        copies_image: false,
+    }))
 }
 
 /// Returns true for an ephemeral volume that stands in for a directory of the image. It is kept with the layer.

@@ -31,6 +31,7 @@ use mill_control::node::StartAlloc;
 use mill_drivers::clock::Clock as _;
 use mill_drivers::containers::{self, ContainerError, Containers as _, Oom, Signal};
 use mill_drivers::error_chain;
+use mill_drivers::images::BuildCaches;
 use mill_drivers::node_drivers::Drivers;
 use mill_drivers::records::{Records as _, RecordsError, StoredRecord};
 use mill_model::{AllocId, Failure, Incarnation, NodeName};
@@ -111,6 +112,7 @@ pub struct AllocContext<D> {
     pub mounts: Vec<String>,
     /// Paths that restricted mounts must not expose.
     pub private_paths: Vec<std::path::PathBuf>,
+    pub build_caches: BuildCaches,
     /// Limiter of simultaneous container starts.
     pub starts: StartLimiter,
     /// Processes of running containers that were killed because memory ran out.

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use mill_control::backups::History;
-use mill_drivers::images::{BlobFile, BlobStore};
+use mill_drivers::images::{BlobFile, BlobStore, BuildCaches};
 use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
 use mill_drivers::seal::Seal as _;
 use mill_fsm::image::PushedImage;
@@ -76,7 +76,8 @@ impl<O: NodeDrivers> Job for CopyJob<O> {
 
     async fn run(&mut self, situation: Situation) -> JobResult {
         let here = self.node.identity.node;
-        if !situation.0.images.is_empty() || !self.copies.store.is_unused() {
+        let has_caches = BuildCaches::in_directory(self.node.home.path()).directory().exists();
+        if !situation.0.images.is_empty() || !self.copies.store.is_unused() || has_caches {
             let failed =
                 |error| JobError::new(format_args!("the copies of images can't be updated: {error}"));
             self.look().await.map_err(failed)?;
@@ -142,7 +143,20 @@ impl<O: NodeDrivers> CopyJob<O> {
             let blobs = self.report(id, image).await?;
             used.extend(blobs.iter().flat_map(|blob| BlobStore::files_of(&id.repository.project, blob)));
         }
-        self.sweep(used).await
+        self.sweep(used).await?;
+        self.remove_build_caches().await
+    }
+
+    /// A purge removes a project's images, and its cache follows them.
+    async fn remove_build_caches(&self) -> Result<(), Crash> {
+        let cluster = self.node.cluster();
+        let with_images = cluster.images.keys().map(|id| &id.repository.project);
+        let running = cluster
+            .allocs_on(self.node.identity.node)
+            .filter(|alloc| alloc.is_live())
+            .map(|alloc| &alloc.workload.project);
+        let projects = with_images.chain(running).cloned().collect();
+        Ok(BuildCaches::in_directory(self.node.home.path()).retain(projects).await?)
     }
 
     /// Tells the cluster if it is wrong about this node's copy of an image. Returns the image's blobs.

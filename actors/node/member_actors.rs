@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use mill_drivers::datapath::{Datapath as _, MeshNet, NodeNet};
 use mill_drivers::dns;
+use mill_drivers::images::BuildCaches;
 use mill_drivers::images::Images as _;
 use mill_drivers::mesh::{MeshError, MeshKeys, PlaneMesh};
 use mill_drivers::node_directory::{self, Identity, TlsPublicKey};
@@ -95,6 +96,7 @@ impl<O: NodeDrivers> Node<O> {
             confirmations: self.channels.confirmations.clone(),
             mounts: self.args.settings.offer.mounts.clone(),
             private_paths: self.args.settings.private_paths.clone(),
+            build_caches: BuildCaches::in_directory(self.args.home.path()),
         };
         self.map_ports(ctx, identity)?;
         let open_requests = OpenRequests::at(&self.args.plane_socket, Arc::clone(ctx.timings()))?;

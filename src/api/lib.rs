@@ -21,6 +21,7 @@ pub mod allocs;
 pub mod archives;
 pub mod audit;
 pub mod backups;
+pub mod builders;
 pub mod certs;
 pub mod client;
 pub mod daemon;

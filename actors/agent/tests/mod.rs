@@ -173,6 +173,7 @@ impl TestAgent {
             oom_kills: watch::channel(Arc::default()).1,
             mounts: Default::default(),
             private_paths: vec![],
+            build_caches: mill_drivers::images::BuildCaches::in_directory("/nonexistent".as_ref()),
             volumes: Arc::default(),
             confirmations: Default::default(),
         };

@@ -3,6 +3,7 @@
 mod actors;
 mod backup_schedule;
 mod backups;
+mod builders;
 mod certs;
 
 mod daemon;
@@ -64,6 +65,7 @@ pub(super) fn router<B: Backend>() -> Router<B> {
         host_certs::serve,
         images::serve,
         layers::serve,
+        builders::serve,
         inspect::serve,
         join::serve,
         load::serve,

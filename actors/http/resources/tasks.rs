@@ -75,7 +75,7 @@ async fn run<B: Backend>(Call { server, caller, .. }: Call<B>, request: RunReque
 }
 
 /// Has a task run. `input` is present if a client supplies its standard input, and true if that is a terminal.
-async fn submit<B: Backend>(
+pub(super) async fn submit<B: Backend>(
     server: &Server<B>,
     caller: &Caller,
     project: ProjectName,
@@ -348,7 +348,7 @@ fn wrong(complaints: &Diagnostics) -> ApiError {
     }
 }
 
-fn no_image(unresolved: &[UnresolvedImage]) -> ApiError {
+pub(super) fn no_image(unresolved: &[UnresolvedImage]) -> ApiError {
     let error = ApiError::new(Code::NoImage, "the image can't be resolved");
     match unresolved.first() {
         Some(UnresolvedImage { image, failure, .. }) => {

@@ -4,6 +4,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use crate::files::{Measurement, tree_bytes};
+use crate::images::BuildCaches;
 use crate::volumes;
 
 /// Bytes on the file system of the data directory.
@@ -13,6 +14,7 @@ pub struct DiskShares {
     pub logs: u64,
     /// Ephemeral volumes, and the writable layers that are kept or have a limit.
     pub scratch: u64,
+    /// Pushed images and build caches.
     pub pushed_images: u64,
     /// containerd's directory, which also has the other writable layers.
     pub snapshots: u64,
@@ -37,7 +39,7 @@ fn measure(data: &Path, snapshots: Option<&Path>) -> Option<DiskShares> {
         volumes: bytes(&data.join(volumes::DIRECTORY)),
         logs: bytes(&data.join("logs")) + bytes(&data.join("allocs")),
         scratch: bytes(&data.join("scratch")),
-        pushed_images: bytes(&data.join("images")),
+        pushed_images: bytes(&data.join("images")) + bytes(BuildCaches::in_directory(data).directory()),
         snapshots: snapshots.map_or(0, bytes),
     })
 }

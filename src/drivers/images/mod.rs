@@ -15,6 +15,7 @@ use mill_model::{Digest, ImageRef, Timestamp, limits};
 use crate::host::Disk;
 
 pub use blobs::{Blob, BlobError, BlobFile, BlobStore};
+pub use build_cache::BuildCaches;
 pub use config::{ImageConfig, ImageHealthCheck};
 pub use error::{HelperError, InvalidImage, PullError, RedirectProblem};
 pub use fake::FakeImages;
@@ -26,6 +27,7 @@ pub use store::Store;
 pub(crate) use store::{CHAIN_LABEL, ready};
 
 mod blobs;
+mod build_cache;
 mod config;
 mod error;
 mod fake;

@@ -10,7 +10,7 @@ use std::fs::File;
 use std::io;
 use std::path::PathBuf;
 
-pub use mill_local::tree::linux::{PAGE_BYTES, destination, source};
+pub use mill_local::tree::linux::{PAGE_BYTES, destination, read_part, source};
 pub(crate) use mill_local::tree::linux::{names, open, path_of};
 pub use mill_local::tree::{Attributes, Entry, Kind, OpenEntry, Ownership, TreeWriter, Walk, archive, at};
 use rustix::io::Errno;

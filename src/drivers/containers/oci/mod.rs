@@ -217,7 +217,8 @@ pub fn spec(
     });
     if !options.privileged {
         let linux = &mut spec["linux"];
-        linux["seccomp"] = seccomp::profile(&capabilities);
+        let profile = if options.builder { seccomp::builder_profile } else { seccomp::profile };
+        linux["seccomp"] = profile(&capabilities);
         linux["maskedPaths"] = json!(mounts::MASKED);
         linux["readonlyPaths"] = json!(mounts::READ_ONLY);
     }

@@ -10,6 +10,23 @@ use super::syscalls::{ALWAYS, BY_CAPABILITY, native};
 /// `CAP_SYS_ADMIN` none of them may be set.
 const NAMESPACE_FLAGS: u64 = 0x7E02_0000;
 
+/// User, mount and UTS namespaces. With a cgroup namespace a builder could mount its cgroup and lift its limits, and a network
+/// namespace would open netfilter to it.
+const BUILDER_NAMESPACE_FLAGS: u64 = 0x1402_0000;
+
+const BUILDER_CALLS: [&str; 10] = [
+    "fsconfig",
+    "fsmount",
+    "fsopen",
+    "mount",
+    "mount_setattr",
+    "move_mount",
+    "open_tree",
+    "pivot_root",
+    "sethostname",
+    "umount2",
+];
+
 const ENOSYS: u32 = 38;
 const EPERM: u32 = 1;
 
@@ -18,6 +35,19 @@ const PERSONALITIES: [u64; 5] = [0x0, 0x8, 0x2_0000, 0x2_0008, 0xffff_ffff];
 
 /// The profile for a container with these capabilities.
 pub(super) fn profile(capabilities: &BTreeSet<&str>) -> Value {
+    deny_others(&rules(capabilities))
+}
+
+/// The profile of a builder. It gains no capability, so it can mount only within its own user namespace.
+pub(super) fn builder_profile(capabilities: &BTreeSet<&str>) -> Value {
+    let mut rules = rules(capabilities);
+    let others = NAMESPACE_FLAGS & !BUILDER_NAMESPACE_FLAGS;
+    let no_others = json!({ "index": 0, "value": others, "valueTwo": 0, "op": "SCMP_CMP_MASKED_EQ" });
+    rules.extend([allow_if("clone", &no_others), allow_if("unshare", &no_others), allow(&BUILDER_CALLS)]);
+    deny_others(&rules)
+}
+
+fn rules(capabilities: &BTreeSet<&str>) -> Vec<Value> {
     let mut rules = vec![allow(&words(ALWAYS)), allow(&words(native()))];
     rules.retain(|rule| rule["names"].as_array().is_some_and(|names| !names.is_empty()));
     // Families below 38, 39, and above 40: not AF_ALG (38: kernel crypto) and AF_VSOCK (40: the hypervisor).
@@ -39,6 +69,10 @@ pub(super) fn profile(capabilities: &BTreeSet<&str>) -> Value {
         // Its flags lie in memory where no filter sees them: "no such call" has the C library use `clone`.
         rules.push(json!({ "names": ["clone3"], "action": "SCMP_ACT_ERRNO", "errnoRet": ENOSYS }));
     }
+    rules
+}
+
+fn deny_others(rules: &[Value]) -> Value {
     json!({
         "defaultAction": "SCMP_ACT_ERRNO",
         "defaultErrnoRet": EPERM,

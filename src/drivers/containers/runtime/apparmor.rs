@@ -17,6 +17,7 @@ use crate::containers::StartError;
 use crate::files;
 
 const DEFAULT: &str = "mill-default";
+const BUILDER: &str = "mill-builder";
 const UNCONFINED: &str = "unconfined";
 const PARSER: &str = "/sbin/apparmor_parser";
 
@@ -35,7 +36,7 @@ pub(super) async fn profile_for(options: &ContainerOptions) -> Result<Option<Str
     let Ok(loaded) = fs::read_to_string(LOADED) else { return Ok(None) };
     let is_loaded = loaded.lines().any(|line| line.rsplit_once(" (").is_some_and(|(known, _)| known == name));
 
-    if name == DEFAULT {
+    if name == DEFAULT || name == BUILDER {
         if let Err(error) = files::off_thread(move || ensure_default(is_loaded)).await.flatten() {
             warn!(%error, "failed to load the AppArmor profile, so the container runs without one; install the package apparmor");
             return Ok(None);
@@ -48,6 +49,9 @@ pub(super) async fn profile_for(options: &ContainerOptions) -> Result<Option<Str
 
 /// The default profile would take away the access to the node that an admin has granted.
 fn wanted(options: &ContainerOptions) -> &str {
+    if options.builder {
+        return BUILDER;
+    }
     let has_kernel_files = options.mounts.iter().any(|mount| {
         ["/proc", "/sys"]
             .iter()
@@ -55,6 +59,13 @@ fn wanted(options: &ContainerOptions) -> &str {
     });
     let reaches_node = options.host_pid || has_kernel_files || options.adds_capability("SYS_ADMIN");
     options.apparmor.as_deref().unwrap_or(if reaches_node { UNCONFINED } else { DEFAULT })
+}
+
+/// The builder's profile is the default one, except that it may mount.
+fn profiles() -> String {
+    let default = include_str!("mill-default.apparmor");
+    default.to_owned()
+        + &default.replace(DEFAULT, BUILDER).replace("deny mount,", "mount, umount, pivot_root,")
 }
 
 fn ensure_default(is_loaded: bool) -> io::Result<()> {
@@ -68,8 +79,7 @@ fn ensure_default(is_loaded: bool) -> io::Result<()> {
         .stdin(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()?;
-    let written =
-        parser.stdin.take().map(|mut input| input.write_all(include_bytes!("mill-default.apparmor")));
+    let written = parser.stdin.take().map(|mut input| input.write_all(profiles().as_bytes()));
     let output = parser.wait_with_output()?;
     if !output.status.success() {
         return Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned()));

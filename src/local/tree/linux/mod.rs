@@ -16,6 +16,7 @@ use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{Dir, Mode, OFlags, ResolveFlags};
@@ -114,4 +115,20 @@ fn attribute_names(file: &File) -> io::Result<Vec<Vec<u8>>> {
 
 fn is_own_attribute(name: &[u8]) -> bool {
     ATTRIBUTES.iter().any(|prefix| name.starts_with(prefix))
+}
+
+/// Reads at most `most` bytes of a regular file in a container, whose `/` is `root`.
+///
+/// # Errors
+/// There is no such file.
+pub fn read_part(root: &File, path: &Path, offset: u64, most: usize) -> io::Result<Vec<u8>> {
+    let found = find_in(root, path, false).map_err(at(path))?;
+    let metadata = found.metadata()?;
+    if !metadata.is_file() {
+        return Err(at(path)(io::Error::other("it isn't a regular file")));
+    }
+    let left = usize::try_from(metadata.len().saturating_sub(offset)).unwrap_or(most);
+    let mut bytes = vec![0; left.min(most)];
+    File::open(path_of(&found))?.read_exact_at(&mut bytes, offset)?;
+    Ok(bytes)
 }
