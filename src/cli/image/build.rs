@@ -4,7 +4,7 @@ use clap::Args;
 use mill_api::Api;
 use mill_api::images::{Image, Images};
 use mill_api::plan::{Change, Plan};
-use mill_local::builder::{Builder, CHOICE};
+use mill_local::builder::{Builder, CHOICE, RemoteBuild};
 
 use mill_model::image::DEFAULT_TAG;
 use mill_model::pushed_image::CLUSTER_REGISTRY;
@@ -13,10 +13,10 @@ use mill_model::{ImageRef, ProjectName, Workload};
 use super::copies::await_copies;
 use super::destination::Destination;
 use super::files::PendingFiles;
-use super::local_build;
 use super::order::{self, PlannedBuild};
 use super::push::Upload;
 use super::steps::Steps;
+use super::{local_build, node_build};
 use crate::config_file::Deployment;
 use crate::error::CliError;
 use crate::exit::Exit;
@@ -153,8 +153,15 @@ impl PendingBuilds {
         let steps = Steps::new(ui, widths.max().unwrap_or_default());
         let mut run =
             BuildRun { ui, api, steps, project: deployment.spec.name.clone(), platform: known.platform };
-        let builder = Builder::find().await.ok_or_else(no_builder)?;
-        let images = local_build::run(&mut run, builder, &self.builds, self.to_registry).await?;
+        let images = match choose_site(&run, &self.builds, self.to_registry).await? {
+            BuildSite::Local(builder) => {
+                local_build::run(&mut run, builder, &self.builds, self.to_registry).await?
+            }
+            BuildSite::Node => {
+                run.steps.widen("context-000000".len());
+                Box::pin(node_build::run(&mut run, &self.builds)).await?
+            }
+        };
 
         for (planned, image) in images {
             deployment.set_image(&planned.build.users, &image);
@@ -184,8 +191,45 @@ impl BuildRun<'_, '_> {
     }
 }
 
-fn no_builder() -> CliError {
+enum BuildSite {
+    Local(Builder),
+    Node,
+}
+
+/// Prefers this machine, unless it would have to emulate the nodes' CPU.
+async fn choose_site(
+    run: &BuildRun<'_, '_>,
+    builds: &[PlannedBuild],
+    to_registry: bool,
+) -> Result<BuildSite, CliError> {
+    let choice = std::env::var(CHOICE).unwrap_or_default();
+    let needs_login = to_registry && builds.iter().any(|planned| planned.build.spec.image.is_some());
+    let is_enabled = async || run.api.settings().await.map(|settings| settings.builder.image().is_some());
+
+    if let Some(builder) = Builder::find().await {
+        let own = if cfg!(target_arch = "aarch64") { "linux/arm64" } else { "linux/amd64" };
+        let is_portable = !needs_login
+            && builds.iter().all(|planned| RemoteBuild::unsupported_key(&planned.build.spec).is_none());
+        let prefers_node = choice.is_empty() && run.platform != own && is_portable && is_enabled().await?;
+        return Ok(if prefers_node { BuildSite::Node } else { BuildSite::Local(builder) });
+    }
+    if !["", "node"].contains(&choice.as_str()) || !is_enabled().await? {
+        return Err(no_builder(&choice));
+    }
+    if needs_login {
+        return Err(CliError::usage("`--registry` needs a builder on this machine")
+            .because("a builder on a node has no registry credentials")
+            .hint("remove `--registry` to store the image in the cluster"));
+    }
+    Ok(BuildSite::Node)
+}
+
+fn no_builder(choice: &str) -> CliError {
+    let enable = "an admin can enable builds on a node: `mill settings builder=on`";
+    if choice == "node" {
+        return CliError::new(Exit::Failed, "this cluster doesn't build images").hint(enable);
+    }
     CliError::new(Exit::Failed, "`build` needs Docker, Podman, Buildah or BuildKit on this machine")
-        .because(format!("none of them answers this user; {CHOICE} may name `docker`, `podman`, `buildah` or `buildctl`"))
-        .hint("or send what another machine built: `mill image push FILE.tar NAME`, then `mill up --image NAME=mill.local/PROJECT/NAME`")
+.because(format!("none of them answers this user; {CHOICE} may name `docker`, `podman`, `buildah`, `buildctl` or `node`"))
+.hint(format!("{enable}. Or send an image from another machine: `mill image push FILE.tar NAME`, then `mill up --image NAME=mill.local/PROJECT/NAME`"))
 }

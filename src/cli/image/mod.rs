@@ -1,10 +1,12 @@
 //! Implements the `mill image` commands.
 
 mod build;
+mod builder_task;
 mod copies;
 mod destination;
 mod files;
 mod local_build;
+mod node_build;
 mod order;
 mod push;
 mod steps;

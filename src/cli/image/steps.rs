@@ -21,6 +21,10 @@ impl Steps {
         Self { live: ui.live.then(Live::new), width, open: (String::new(), "", Instant::now()) }
     }
 
+    pub(crate) fn widen(&mut self, width: usize) {
+        self.width = self.width.max(width);
+    }
+
     pub(crate) fn begin(&mut self, ui: &mut Ui<'_>, name: &str, verb: &'static str) -> Result<(), CliError> {
         self.open = (name.to_owned(), verb, Instant::now());
         self.update("");

@@ -3,46 +3,59 @@
 //! A pattern that isn't understood ignores nothing. That costs a build at most, while a file that is wrongly left out would
 //! deploy old code.
 
+use globset::{GlobBuilder, GlobMatcher};
+
 #[derive(Debug, Default)]
-pub(super) struct IgnoreRules(Vec<Rule>);
+pub(crate) struct IgnoreRules {
+    rules: Vec<Rule>,
+    /// A pattern that isn't understood.
+    pub(super) unclear: Option<String>,
+}
 
 #[derive(Debug)]
 struct Rule {
     is_exception: bool,
-    names: Vec<String>,
+    names: Vec<Segment>,
+}
+
+#[derive(Debug)]
+enum Segment {
+    AnyDepth,
+    Name(GlobMatcher),
 }
 
 impl IgnoreRules {
     pub(super) fn read(text: &str) -> Self {
         let mut rules = vec![];
+        let mut unclear = None;
         for line in
             text.trim_start_matches('\u{FEFF}').lines().filter(|line| !line.starts_with('#')).map(str::trim)
         {
             let (is_exception, pattern) =
                 line.strip_prefix('!').map_or((false, line), |pattern| (true, pattern.trim()));
-            let names: Vec<String> =
-                pattern.split('/').filter(|name| !["", "."].contains(name)).map(str::to_owned).collect();
-            let is_plain = |name: &String| {
-                name == "**" || !(name == ".." || name.contains(['[', '\\']) || name.contains("**"))
-            };
-            match names.iter().all(is_plain) {
-                true if !names.is_empty() => rules.push(Rule { is_exception, names }),
-                false if is_exception => rules.clear(),
-                _ => {}
+            match segments(pattern) {
+                Some(names) if names.is_empty() => {}
+                Some(names) => rules.push(Rule { is_exception, names }),
+                None => {
+                    unclear = Some(line.to_owned());
+                    if is_exception {
+                        rules.clear();
+                    }
+                }
             }
         }
-        Self(rules)
+        Self { rules, unclear }
     }
 
     /// Returns true if the file with these names in its path is left out. The last rule that fits it, or a directory above it, decides.
-    pub(super) fn ignores(&self, path: &[&str]) -> bool {
-        self.0.iter().rev().find(|rule| rule.reach(path).0).is_some_and(|rule| !rule.is_exception)
+    pub(crate) fn ignores(&self, path: &[&str]) -> bool {
+        self.rules.iter().rev().find(|rule| rule.reach(path).0).is_some_and(|rule| !rule.is_exception)
     }
 
     /// Returns true if all that is below a directory is left out.
-    pub(super) fn ignores_all_of(&self, path: &[&str]) -> bool {
+    pub(crate) fn ignores_all_of(&self, path: &[&str]) -> bool {
         let decides = |rule: &&Rule| rule.reach(path).0 || rule.is_exception && rule.reach(path).1;
-        self.0.iter().rev().find(decides).is_some_and(|rule| !rule.is_exception)
+        self.rules.iter().rev().find(decides).is_some_and(|rule| !rule.is_exception)
     }
 }
 
@@ -53,13 +66,14 @@ impl Rule {
         let (mut counts, mut goes_below) = (vec![0], false);
         for (index, name) in self.names.iter().enumerate() {
             goes_below |= counts.contains(&path.len());
-            counts = match (name.as_str(), counts.first()) {
-                ("**", Some(least)) => {
+            counts = match (name, counts.first()) {
+                (_, None) => vec![],
+                (Segment::AnyDepth, Some(least)) => {
                     (least + usize::from(index + 1 == self.names.len())..=path.len()).collect()
                 }
-                _ => counts
+                (Segment::Name(glob), _) => counts
                     .iter()
-                    .filter(|count| path.get(**count).is_some_and(|own| fits(name, own)))
+                    .filter(|count| path.get(**count).is_some_and(|own| glob.is_match(own)))
                     .map(|count| count + 1)
                     .collect(),
             };
@@ -68,18 +82,34 @@ impl Rule {
     }
 }
 
-/// Matches a name with `*` and `?`.
-fn fits(pattern: &str, name: &str) -> bool {
-    let name: Vec<char> = name.chars().collect();
-    let step = |counts: Vec<usize>, sign| match (sign, counts.first()) {
-        ('*', Some(least)) => (*least..=name.len()).collect(),
-        _ => counts
-            .iter()
-            .filter(|count| name.get(**count).is_some_and(|own| sign == '?' || sign == *own))
-            .map(|count| count + 1)
-            .collect(),
-    };
-    pattern.chars().fold(vec![0], step).contains(&name.len())
+/// Splits a pattern at `/`. `None` if Docker's meaning of it is unclear.
+fn segments(pattern: &str) -> Option<Vec<Segment>> {
+    let mut segments = vec![];
+    for mut name in pattern.split('/').filter(|name| !["", "."].contains(name)) {
+        // Docker reads `**.log` as any path that ends so.
+        if name == pattern
+            && name
+                .strip_prefix("**")
+                .is_some_and(|end| !end.is_empty() && !end.contains(['*', '?', '[', '\\']))
+        {
+            segments.push(Segment::AnyDepth);
+            name = name.strip_prefix('*')?;
+        }
+        if name == "**" {
+            segments.push(Segment::AnyDepth);
+            continue;
+        }
+        // globset gives braces and `[!` a meaning that they don't have in Docker. On Windows, `\` separates names.
+        if name == ".." || name.contains("**") || name.contains("[!") || cfg!(windows) && name.contains('\\')
+        {
+            return None;
+        }
+        let name = name.replace('{', "\\{").replace('}', "\\}");
+        segments.push(Segment::Name(
+            GlobBuilder::new(&name).backslash_escape(true).build().ok()?.compile_matcher(),
+        ));
+    }
+    Some(segments)
 }
 
 #[cfg(test)]
@@ -100,8 +130,13 @@ mod tests {
             ("*\n!src/main.rs", "src/main.rs", false, false),
             ("*\n!src/main.rs", "target", true, true),
             ("!a\na", "a", true, true),
-            ("#a\n[ab]\n.", "a", false, false),
-            ("*\n![ab]", "c", false, false),
+            ("#a\n[a\n.", "a", false, false),
+            ("*.py[cod]", "a.pyc", true, true),
+            ("[^a]", "a", false, false),
+            ("*.{a,b}", "x.a", false, false),
+            ("**.pem", "keys/a.pem", true, true),
+            ("*\n![a", "c", false, false),
+            ("*\n![ab]", "c", true, true),
         ] {
             let (read, names) = (IgnoreRules::read(rules), path.split('/').collect::<Vec<_>>());
             assert_eq!(

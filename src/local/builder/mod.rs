@@ -4,7 +4,8 @@ mod arguments;
 mod bases;
 mod environment;
 mod export;
-mod ignore;
+pub(crate) mod ignore;
+mod remote;
 mod source;
 #[cfg(test)]
 mod tests;
@@ -23,6 +24,7 @@ use tokio::sync::mpsc;
 
 pub use self::bases::base_images;
 pub use self::export::BuilderImage;
+pub use self::remote::{RemoteBuild, RemoteBuildError};
 pub use self::source::source_digest;
 use crate::image::{ArchiveError, temporary_file};
 
@@ -33,8 +35,8 @@ pub const CHOICE: &str = "MILL_BUILDER";
 const ANSWERS_WITHIN: Duration = Duration::from_secs(20);
 
 /// Last lines of a builder that an error shows: a compiler's message fits. Longer lines are split.
-const LINES_KEPT: usize = 25;
-const LINE_BYTES_MAX: u64 = 1000;
+pub const LINES_KEPT: usize = 25;
+pub const LINE_BYTES_MAX: u64 = 1000;
 
 /// The error of a `buildctl` that is too old to read build arguments from its environment.
 const VALUE_REQUIRED: &str = "invalid value build-arg:";

@@ -7,6 +7,7 @@
 use std::fs::{self, File, Metadata};
 use std::io::{self, BufWriter, Read as _, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use mill_model::Digest;
 use mill_model::limits::{FILES_BYTES_MAX, FILES_MAX};
@@ -16,7 +17,8 @@ use tar::{EntryType, Header};
 use thiserror::Error;
 
 use super::{ArchiveError, Extent, LocalImage, digest_of, spool, temporary_file};
-use crate::metadata::{is_executable, modified};
+use crate::builder::ignore::IgnoreRules;
+use crate::metadata::{is_executable, mode, modified};
 
 /// Name of the file or directory within the image.
 pub const CONTENT: &str = "content";
@@ -36,6 +38,8 @@ pub struct LocalFiles {
     root: PathBuf,
     entries: Vec<Entry>,
     bytes: u64,
+    /// Present for a build context, whose files also keep their permissions.
+    ignored: Option<Arc<IgnoreRules>>,
 }
 
 #[derive(Debug, Error)]
@@ -74,11 +78,18 @@ impl LocalFiles {
     /// # Errors
     /// It can't be listed, or is too large.
     pub fn list(path: &Path) -> Result<Self, LocalFilesError> {
+        Self::list_without(path, None)
+    }
+
+    pub(crate) fn list_without(
+        path: &Path,
+        ignored: Option<Arc<IgnoreRules>>,
+    ) -> Result<Self, LocalFilesError> {
         let metadata = fs::metadata(path).map_err(unreadable(path))?;
         if !metadata.is_file() && !metadata.is_dir() {
             return Err(LocalFilesError::Special);
         }
-        let mut files = Self { root: path.to_owned(), entries: vec![], bytes: 0 };
+        let mut files = Self { root: path.to_owned(), entries: vec![], bytes: 0, ignored };
         files.visit(Entry { source: path.to_owned(), name: CONTENT.into(), metadata })?;
         Ok(files)
     }
@@ -107,13 +118,21 @@ impl LocalFiles {
     pub fn pack(&self, digest: &Digest) -> Result<LocalImage, LocalFilesError> {
         let file = temporary_file()?;
         self.write(BufWriter::new(&file), Times::Keep)?;
-        if Self::list(&self.root)?.digest()? != *digest {
+        if Self::list_without(&self.root, self.ignored.clone())?.digest()? != *digest {
             return Err(LocalFilesError::Changed);
         }
         Ok(image_of_layer(file)?)
     }
 
     fn visit(&mut self, entry: Entry) -> Result<(), LocalFilesError> {
+        let names: Vec<_> = entry.name.iter().skip(1).map(|name| name.to_string_lossy()).collect();
+        let names: Vec<&str> = names.iter().map(AsRef::as_ref).collect();
+        let ignoring = self.ignored.as_ref().filter(|rules| !names.is_empty() && rules.ignores(&names));
+        if ignoring.is_some_and(|rules| !entry.metadata.is_dir() || rules.ignores_all_of(&names)) {
+            return Ok(());
+        }
+        let is_ignored = ignoring.is_some();
+
         self.bytes += if entry.metadata.is_file() { entry.metadata.len() } else { 0 };
         let mut children = if entry.metadata.is_dir() { children(&entry)? } else { vec![] };
         self.entries.push(entry);
@@ -121,30 +140,49 @@ impl LocalFiles {
             return Err(LocalFilesError::TooLarge);
         }
         children.sort_by(|a, b| a.name.cmp(&b.name));
-        children.into_iter().try_for_each(|child| self.visit(child))
+        let count = self.entries.len();
+        children.into_iter().try_for_each(|child| self.visit(child))?;
+        // An ignored directory stays only as the parent of an exception.
+        if is_ignored && self.entries.len() == count {
+            self.entries.pop();
+        }
+        Ok(())
+    }
+
+    /// Every user of a container may read a mounted file.
+    fn mode_of(&self, metadata: &Metadata) -> u32 {
+        if self.ignored.is_some() {
+            mode(metadata) & 0o7777
+        } else if metadata.is_file() && !is_executable(metadata) {
+            0o644
+        } else {
+            0o755
+        }
     }
 
     fn write(&self, to: impl Write, times: Times) -> Result<(), LocalFilesError> {
         let mut archive = tar::Builder::new(to);
         for entry in &self.entries {
-            entry.append_to(&mut archive, times).map_err(|error| match error.kind() {
-                io::ErrorKind::StorageFull => ArchiveError::Temporary(error).into(),
-                _ => unreadable(&entry.source)(error),
-            })?;
+            entry.append_to(&mut archive, self.mode_of(&entry.metadata), times).map_err(
+                |error| match error.kind() {
+                    io::ErrorKind::StorageFull => ArchiveError::Temporary(error).into(),
+                    _ => unreadable(&entry.source)(error),
+                },
+            )?;
         }
         Ok(archive.into_inner().and_then(|mut to| to.flush()).map_err(ArchiveError::Temporary)?)
     }
 }
 
 impl Entry {
-    /// The users of this machine mean nothing in a container, so root owns everything and all may read it.
-    fn append_to(&self, archive: &mut tar::Builder<impl Write>, times: Times) -> io::Result<()> {
+    /// The users of this machine mean nothing in a container, so root owns everything.
+    fn append_to(&self, archive: &mut tar::Builder<impl Write>, mode: u32, times: Times) -> io::Result<()> {
         let Self { source, name, metadata } = self;
         let mut header = Header::new_gnu();
         header.set_uid(0);
         header.set_gid(0);
         header.set_size(0);
-        header.set_mode(if metadata.is_file() && !is_executable(metadata) { 0o644 } else { 0o755 });
+        header.set_mode(mode);
         header.set_mtime(if times == Times::Keep { modified(metadata).0 } else { 0 });
         if metadata.is_symlink() {
             header.set_entry_type(EntryType::Symlink);

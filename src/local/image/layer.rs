@@ -8,7 +8,7 @@ use flate2::write::GzEncoder;
 use mill_model::{BaseLayer, BlobDescriptor, Digest};
 
 use super::delta::{self, Signature};
-use super::{ArchiveError, Extent, GZIP, ZSTD, digest_of, of_copying, temporary_file};
+use super::{ArchiveError, CONFIG_TYPE, Extent, GZIP, ZSTD, digest_of, of_copying, spool, temporary_file};
 
 const GZIP_TYPE: &str = "application/vnd.oci.image.layer.v1.tar+gzip";
 const ZSTD_TYPE: &str = "application/vnd.oci.image.layer.v1.tar+zstd";
@@ -105,6 +105,14 @@ impl LocalBlob {
             descriptor: BlobDescriptor { media_type: media_type.to_owned(), digest, size: content.size },
             content,
         })
+    }
+
+    /// Wraps an image's config.
+    ///
+    /// # Errors
+    /// The disk is full.
+    pub fn config(bytes: &[u8]) -> Result<Self, ArchiveError> {
+        Self::new(CONFIG_TYPE, Extent::whole(spool(bytes)?)?)
     }
 
     /// Returns at most `most` bytes.
