@@ -114,3 +114,14 @@ pub fn push_ours(folder: &Path, apps: &Path, registry: SocketAddr) -> Result<(),
     layout.derive("apps", "broken", &["--config.cmd=exit", "--config.env=CODE=1", stop])?;
     layout.push("broken", registry, "hello:broken")
 }
+
+/// Pushes `buildah:1`, an image for the cluster setting `builder`.
+///
+/// # Errors
+/// A tool is missing, or the registry refuses.
+pub fn push_builder(registry: SocketAddr) -> Result<(), Failed> {
+    Tool::new("sh")
+        .args(["-c", include_str!("builder_image.sh"), "sh", &registry.to_string()])
+        .run()
+        .map(drop)
+}

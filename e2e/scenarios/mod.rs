@@ -16,6 +16,7 @@ mod bad_registries;
 mod bad_versions;
 mod base_images;
 mod behind_nat;
+mod builds;
 mod ca_ends;
 mod canaries;
 mod checks;
@@ -203,6 +204,8 @@ pub const FURTHER: &[Scenario] = &[
     shipping::SHIPPING,
     imports::REVERTED,
     NFS,
+    builds::ON_NODE,
+    builds::ON_LAPTOP,
     base_images::REVERTED,
     compose_data::ON_THREE,
     own_data::DIRECTORY,
@@ -277,6 +280,16 @@ pub const AREAS: &[(&[&str], &[Scenario])] = &[
     ),
     (&["src/fsm/quota/", "actors/http/resources/deploys/"], &[previews::GREEDY]),
     (&["src/drivers/acme/", "src/control/certificates.rs"], &[previews::WILDCARD]),
+    (
+        &[
+            "src/cli/image/",
+            "src/local/builder/",
+            "src/local/image/",
+            "actors/http/resources/builder.sh",
+            "actors/http/resources/builders.rs",
+        ],
+        &[builds::ON_LAPTOP, builds::ON_NODE],
+    ),
     (&["src/config/"], &[refusals::CONFIGS, applications::OFFICE]),
     (
         &["src/alloc/", "actors/agent/", "actors/alloc/", "src/drivers/containers/"],

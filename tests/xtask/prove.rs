@@ -135,6 +135,10 @@ fn scripts(house: &Workspace) -> Result<Outcome, CommandError> {
         .within(&house.top.join("src/cli/machines/scripts"))
         .args(["--shell=sh", "facts.sh", "install.sh"])
         .run()?;
+    Shell::new("shellcheck")
+        .within(&house.top)
+        .args(["actors/http/resources/builder.sh", "e2e/harness/builder_image.sh"])
+        .run()?;
     let Some(actionlint) = install::actionlint(house)? else {
         say("skipped: the workflow needs actionlint, or micromamba to install it");
         return Ok(Outcome::passed());

@@ -3,6 +3,7 @@
 //! Each runs on three nodes: once from a node, where the project's paths are bind mounts, and once from a remote client.
 
 use super::{Case, from_a_client, on_mill};
+use crate::harness::hosts::Hosts;
 use crate::scenarios::{Scenario, ScenarioSetup};
 
 /// They run by name and in `prove-long`.
@@ -13,7 +14,7 @@ pub const APPLICATIONS: &[Scenario] = &[
     },
     Scenario {
         name: "mediawiki_from_a_client",
-        setup: ScenarioSetup::Application(|machine| from_a_client(machine, &MEDIAWIKI)),
+        setup: ScenarioSetup::Application(|machine| from_a_client(&Hosts::start(machine, 3)?, &MEDIAWIKI)),
     },
     Scenario {
         name: "synapse_on_a_node",
@@ -21,7 +22,7 @@ pub const APPLICATIONS: &[Scenario] = &[
     },
     Scenario {
         name: "synapse_from_a_client",
-        setup: ScenarioSetup::Application(|machine| from_a_client(machine, &SYNAPSE)),
+        setup: ScenarioSetup::Application(|machine| from_a_client(&Hosts::start(machine, 3)?, &SYNAPSE)),
     },
     Scenario {
         name: "node_red_on_a_node",
@@ -29,7 +30,7 @@ pub const APPLICATIONS: &[Scenario] = &[
     },
     Scenario {
         name: "node_red_from_a_client",
-        setup: ScenarioSetup::Application(|machine| from_a_client(machine, &NODE_RED)),
+        setup: ScenarioSetup::Application(|machine| from_a_client(&Hosts::start(machine, 3)?, &NODE_RED)),
     },
 ];
 

@@ -30,7 +30,7 @@ pub(super) const KEYS: Scenario = Scenario {
 };
 pub(super) const DATA: Scenario = Scenario {
     name: "like_docker_data",
-    setup: ScenarioSetup::Machine(|machine| from_a_client(machine, &DATA_CASE)),
+    setup: ScenarioSetup::Machine(|machine| from_a_client(&Hosts::start(machine, 3)?, &DATA_CASE)),
 };
 
 /// They need `dockerd`, and `docker-compose` 2 or later.
@@ -71,10 +71,10 @@ pub fn has_docker_compose() -> bool {
     output.is_ok_and(|output| output.status.success() && !output.stdout.starts_with(b"1."))
 }
 
-struct Case {
+pub(super) struct Case {
     /// The project's files, each with its path.
-    files: &'static [(&'static str, &'static str)],
-    transcript: &'static str,
+    pub(super) files: &'static [(&'static str, &'static str)],
+    pub(super) transcript: &'static str,
 }
 
 const LIFECYCLE_CASE: Case = Case {
@@ -104,14 +104,13 @@ fn on_mill(machine: &Machine, nodes: u8, case: &Case) -> Result<(), Failed> {
 }
 
 /// Runs a case through the API's port, as a laptop does, so that no node can mount the project's directory.
-fn from_a_client(machine: &Machine, case: &Case) -> Result<(), Failed> {
-    let hosts = Hosts::start(machine, 3)?;
-    let token = form_cluster(&hosts)?;
+pub(super) fn from_a_client(hosts: &Hosts, case: &Case) -> Result<(), Failed> {
+    let token = form_cluster(hosts)?;
     let engine = format!(
         "env MILL_ADDR=https://10.77.0.2:4400 MILL_TOKEN={token} {}",
         hosts.all[0].mill.binary().display()
     );
-    play(&hosts, case, &Commands { compose: format!("{engine} compose"), engine })
+    play(hosts, case, &Commands { compose: format!("{engine} compose"), engine })
 }
 
 /// Returns the admin's token.
