@@ -12,6 +12,7 @@
 mod backups;
 mod cluster;
 mod deploy;
+mod edit;
 mod etcd;
 mod exec;
 mod figures;
@@ -54,6 +55,7 @@ pub const BENCHES: &[Scenario] = &[
     Scenario { name: "bench_cluster", setup: ScenarioSetup::Machine(cluster::run) },
     Scenario { name: "bench_swarm", setup: ScenarioSetup::Machine(swarm::compare) },
     Scenario { name: "bench_network", setup: ScenarioSetup::Machine(network::beside_docker) },
+    Scenario { name: "bench_edit", setup: ScenarioSetup::Machine(edit::beside_docker) },
     Scenario { name: "bench_mesh", setup: ScenarioSetup::Machine(mesh::between_two) },
     Scenario { name: "bench_idle", setup: ScenarioSetup::Machine(idle::leader) },
     Scenario { name: "bench_nodes", setup: ScenarioSetup::Machine(idle::nodes) },
