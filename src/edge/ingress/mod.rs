@@ -31,6 +31,7 @@ mod rules;
 mod shared_port;
 mod site;
 mod sockets;
+mod splice;
 mod tcp;
 #[cfg(test)]
 mod tests;

@@ -8,7 +8,7 @@ use std::time::Instant;
 use mill_model::ingress::IngressPort;
 use mill_model::route::{NodePort, admits};
 use rustix::net::sockopt;
-use tokio::io::copy_bidirectional_with_sizes;
+
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::{sleep, timeout};
 use tokio_util::task::TaskTracker;
@@ -17,11 +17,8 @@ use tracing::{debug, warn};
 use super::attempts::Attempts;
 use super::places::Use;
 use super::replicas::Lease;
+use super::splice;
 use super::workers::Worker;
-
-/// Size of the buffer for each direction, as in nginx and HAProxy. Tokio's 8 KiB take twice the system calls, and a
-/// larger one would add to the memory of every idle connection.
-const BUFFER_BYTES: usize = 16 << 10;
 
 /// Accepts connections until the port is closed.
 pub(super) async fn accept(
@@ -70,9 +67,7 @@ pub(super) async fn relay(
         }
         return;
     };
-    if let Err(error) =
-        copy_bidirectional_with_sizes(&mut stream, &mut replica, BUFFER_BYTES, BUFFER_BYTES).await
-    {
+    if let Err(error) = splice::relay(&mut stream, &mut replica).await {
         debug!(%error, %port, "a connection broke off");
         // Neither side must take what it has got for the whole.
         for side in [&stream, &replica] {
