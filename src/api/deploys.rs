@@ -166,6 +166,9 @@ pub struct DeployRequest {
     /// Conditions without which the request is refused.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub preconditions: Option<Preconditions>,
+    /// Deploy the services without their routes and published ports. A later deploy adds those without replacing containers.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unpublished: bool,
 }
 
 /// Conditions for a deploy or a rollback. Nodes before Mill 0.3 refuse them.
@@ -215,6 +218,7 @@ impl DeployRequest {
             grace: None,
             commit: None,
             preconditions: None,
+            unpublished: false,
         }
     }
 }

@@ -17,6 +17,7 @@
 
 pub mod access;
 pub mod actors;
+pub mod adoption;
 pub mod allocs;
 pub mod archives;
 pub mod audit;

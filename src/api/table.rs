@@ -2,10 +2,10 @@
 
 use crate::endpoint::Route;
 use crate::{
-    actors, allocs, archives, audit, backups, builders, certs, daemon, deploys, dns, doctor, events, exec,
-    images, inspect, join, layers, load, logs, mesh, nodes, notify, plan, progress, projects, provider,
-    rebalance, recovery, registries, routes, seal, secrets, services, settings, shipping, standbys, status,
-    tasks, tokens, top, transfers, volumes, why,
+    actors, adoption, allocs, archives, audit, backups, builders, certs, daemon, deploys, dns, doctor,
+    events, exec, images, inspect, join, layers, load, logs, mesh, nodes, notify, plan, progress, projects,
+    provider, rebalance, recovery, registries, routes, seal, secrets, services, settings, shipping, standbys,
+    status, tasks, tokens, top, transfers, volumes, why,
 };
 
 /// The routes of each resource, in the order of docs/reference/api.md.
@@ -35,6 +35,7 @@ static RESOURCES: &[&[Route]] = &[
     images::ROUTES,
     layers::ROUTES,
     builders::ROUTES,
+    adoption::ROUTES,
     &[inspect::GET.route],
     &[exec::OPEN.route, exec::DEBUG.route, exec::FORWARD.route],
     &[archives::COPY.route],

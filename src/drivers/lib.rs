@@ -44,4 +44,4 @@ pub mod volumes;
 
 pub use error_chain::error_chain;
 pub use files::{NamedLocks, off_thread};
-pub use mill_local::backup_file;
+pub use mill_local::{backup_file, docker};

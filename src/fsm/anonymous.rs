@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use mill_model::limits::{NAME_LENGTH_MAX, VOLUMES_MAX};
 use mill_model::names::VolumeName;
 use mill_model::spec::{VolumeKind, VolumeMount, VolumeUser};
+use mill_model::volume::ReplicaPath;
 use mill_model::{ContainerSpec, NodeId, ProjectName, Timestamp, VolumeId, Workload, WorkloadName};
 
 use crate::volume::Volume;
@@ -174,6 +175,26 @@ impl Cluster {
             self.volumes.insert(id, Volume { owner: Some(owner), ..volume });
         }
         Ok(mounts)
+    }
+
+    /// Gives a volume to a future replica. The project must have no containers, which could have other data there.
+    pub(crate) fn assign_volume(&mut self, id: &VolumeId, place: ReplicaPath) -> Result<(), Rejected> {
+        let ReplicaPath { service, slot, path } = place;
+        let is_taken = self.anonymous_volumes(&id.project).any(|(other, _, owner)| {
+            other != id && owner.service == service && owner.slot == slot && owner.path == path
+        });
+        if is_taken
+            || self.allocs.values().any(|alloc| alloc.is_live() && alloc.workload.project == id.project)
+        {
+            return Err(DataRefusal::Overtaken.into());
+        }
+        let volume = self
+            .volumes
+            .get_mut(id)
+            .filter(|it| !it.is_deleted && it.directory.is_none() && it.disk.is_none());
+        let volume = volume.ok_or_else(|| Rejected::NoSuchVolume(id.clone()))?;
+        volume.owner = Some(VolumeOwner { service, slot, path, used_at: self.time });
+        Ok(())
     }
 
     /// Records that a stopping replica's volumes have the newest data.

@@ -6,6 +6,7 @@ use mill_model::compose::ProjectOrigin;
 use mill_model::grant::Grant;
 use mill_model::maintenance::Maintenance;
 use mill_model::node::NodeFacts;
+use mill_model::volume::ReplicaPath;
 use mill_model::{
     AllocId, AllocStatus, DeployId, ImageId, Issuer, LabelName, Labels, Networks, NodeId, ProjectName,
     RegistryHost, Role, SecretId, SettingsChange, TaskSpec, Timestamp, TokenId, TokenName, TransferId,
@@ -317,6 +318,8 @@ pub enum DataCommand {
     ForgetDeletion(VolumeId, Timestamp),
     /// Brings back the secrets of a purged project.
     RestoreSecrets(ProjectName),
+    /// Makes an imported volume the anonymous volume of a replica.
+    AssignVolume(VolumeId, ReplicaPath),
 }
 
 impl From<DataCommand> for Command {

@@ -56,7 +56,7 @@ use crate::{DataCommand, NewDeploy};
 /// 24. Containers of previews. Grants of tokens. Choices in origins. Routes with `forward-auth`. DNS providers. Volumes that wait
 ///     for a task.
 /// 25. AppArmor profiles, log sizes, MTUs and mount propagation of containers. IPv6 in private mode.
-/// 26. Builders.
+/// 26. Builders. Imports of anonymous volumes.
 pub const LEVEL: u32 = 26;
 
 /// The first at which a node may say what it is known by in the mesh.
@@ -264,6 +264,9 @@ pub const CONTAINER_IPV6: u32 = 25;
 /// The first level at which nodes build images.
 const BUILDERS: u32 = 26;
 
+/// The first level at which a project can be adopted from Docker.
+pub const ADOPTIONS: u32 = 26;
+
 /// Levels before this one have no cluster any more: what they know isn't told apart from it.
 const OLDEST: u32 = 2;
 
@@ -382,6 +385,7 @@ impl DataCommand {
             | Self::StoreVerified(_)
             | Self::FailRecovery(..) => BACKUP_SETS,
             Self::ForgetDeletion(..) | Self::RestoreSecrets(_) => DELETIONS,
+            Self::AssignVolume(..) => ADOPTIONS,
             Self::ReportPresence(_) => PRESENCE,
             Self::Standby(..) => STANDBYS,
             Self::BeginTransfer(new) if new.clean_task.is_some() => CLEAN_TASKS,

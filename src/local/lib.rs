@@ -6,6 +6,7 @@ pub mod backup_file;
 pub mod browser;
 pub mod builder;
 pub mod checkout;
+pub mod docker;
 pub mod files;
 pub mod git;
 pub mod host;

@@ -122,6 +122,17 @@ pub struct NewCopy {
     pub is_dense: bool,
 }
 
+/// The place at which a replica mounts an anonymous volume.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ReplicaPath {
+    pub service: crate::WorkloadName,
+    /// The same number for all volumes of one replica.
+    pub slot: u32,
+    /// Absolute path in the container.
+    pub path: String,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,6 +1,7 @@
 //! Holds the handlers of the API, one file for each resource. `serve` in each connects them with their routes.
 
 mod actors;
+mod adoption;
 mod backup_schedule;
 mod backups;
 mod builders;
@@ -95,6 +96,8 @@ pub(super) fn router<B: Backend>() -> Router<B> {
         transfers::serve,
         volumes::serve,
         streams::archives::serve,
+        streams::imports::serve,
+        adoption::serve,
         streams::events::serve,
         streams::exec::serve,
         streams::forward::serve,

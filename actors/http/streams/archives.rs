@@ -1,4 +1,4 @@
-//! Copies files into and out of containers, and takes the files of imports, over WebSockets (`mill_api::archives`).
+//! Copies files into and out of containers over WebSockets (`mill_api::archives`).
 
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -9,18 +9,17 @@ use axum::extract::Request;
 use axum::extract::ws::{Message, WebSocket};
 use axum::response::Response;
 use mill_api::archives::{self, ArchiveTold, CopyQuery, PROTOCOL};
-use mill_api::transfers::{self, UploadQuery};
+
 use mill_api::{ApiError, Code};
 use mill_drivers::containers::Containers as _;
-use mill_drivers::tree::{self, Attributes, Entry, Kind, Ownership, TreeWriter, archive};
-use mill_drivers::volumes::Volumes as _;
+use mill_drivers::tree::{self, Ownership, TreeWriter, archive};
+
 use mill_drivers::{error_chain, off_thread};
-use mill_fsm::transfer::{Transfer, TransferKind, TransferState, TransferStep};
-use mill_fsm::{Cluster, Command, DataCommand};
-use mill_model::limits::VOLUME_REASON_CHARS_MAX;
-use mill_model::text::cut;
-use mill_model::{Bytes, ContainerName, VolumeId};
-use mill_volume::new_copy;
+
+use mill_fsm::Command;
+
+use mill_model::{Bytes, ContainerName};
+
 use tokio::time::timeout;
 
 use super::exec::{accept, close_with};
@@ -30,7 +29,7 @@ use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
 
 pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
-    router.serve(archives::COPY, copy).serve(transfers::UPLOAD, upload);
+    router.serve(archives::COPY, copy);
 }
 
 async fn copy<B: Backend>(
@@ -98,111 +97,8 @@ async fn copy_files<B: Backend>(
     Ok(done.into_inner())
 }
 
-async fn upload<B: Backend>(
-    Call { server, caller, head, .. }: Call<B>,
-    id: VolumeId,
-    query: UploadQuery,
-) -> Answer<Response> {
-    let request = Request::from_parts(head, axum::body::Body::empty());
-    let import = |cluster: &Cluster| {
-        cluster
-            .transfer_of(&id)
-            .filter(|it| it.kind == TransferKind::Import && it.state == TransferState::Copying)
-            .cloned()
-    };
-    let unawaited = || {
-        ApiError::new(Code::Conflict, format!("no import of `{id}` waits for its files"))
-            .hint("`mill volume import` begins one")
-    };
-    let cluster = if caller.is_passed_on {
-        server.reaches(|cluster| import(cluster).is_some()).await
-    } else {
-        server.cluster()
-    };
-    let transfer = import(&cluster).ok_or_else(unawaited)?;
-    if cluster.node_named(&server.node_name()).is_none_or(|here| here.facts.id != transfer.to) {
-        return server.pass_on(&caller, transfer.to, request).await;
-    }
-    let (upgrade, permit) = accept(&server, request, PROTOCOL).await?;
-    let done = server.backend.volume_progress().begin_transfer(transfer.id).ok_or_else(unawaited)?;
-    Ok(upgrade.on_upgrade(async move |mut socket| {
-        let mut published = server.published.cluster.subscribe();
-        let is_over = published
-            .wait_for(|cluster| cluster.transfers.get(&transfer.id).is_none_or(|it| !it.is_active()));
-        let work = async {
-            tokio::select! {
-                staged = stage(&server, &mut socket, (&transfer, &id), query, &done) => staged,
-                () = async { drop(is_over.await) } => Err(io::Error::other("it was cancelled")),
-            }
-        };
-        let staged = while_allowed(&server, caller.clone(), work).await.and_then(|staged| {
-            staged.map_err(|error| {
-                ApiError::new(Code::Conflict, format!("{id} wasn't imported"))
-                    .because(error.to_string())
-                    .hint("the volume is as it was")
-            })
-        });
-        let bytes = done.load(Ordering::Relaxed);
-        let step = match &staged {
-            Ok(()) => TransferStep::Copied(Bytes(bytes)),
-            Err(error) => TransferStep::Fail(cut(
-                error.reason.clone().unwrap_or_else(|| error.message.clone()),
-                VOLUME_REASON_CHARS_MAX,
-            )),
-        };
-        let written = server.propose(&caller, DataCommand::AdvanceTransfer(transfer.id, step).into()).await;
-        finish(&server, socket, staged.and(written).map(|_| bytes)).await;
-        drop(permit);
-    }))
-}
-
-async fn stage<B: Backend>(
-    server: &Server<B>,
-    socket: &mut WebSocket,
-    (transfer, id): (&Transfer, &VolumeId),
-    query: UploadQuery,
-    done: &AtomicU64,
-) -> io::Result<()> {
-    let ownership =
-        query.uid.map_or(Ownership::Exact, |uid| Ownership::Given { uid, gid: query.gid.unwrap_or(uid) });
-    let copy = new_copy(&server.cluster(), transfer, id);
-    let directory = server
-        .backend
-        .volumes()
-        .stage(id, copy)
-        .await
-        .map_err(|error| io::Error::other(error_chain(&error)))?;
-    let mut writer = TreeWriter::for_volume(&directory, copy.size, ownership)?;
-    // An archive needn't have an entry for its top.
-    let attributes = Attributes {
-        mode: 0o755,
-        modified: ((copy.stamp.0 / 1000).cast_signed(), 0),
-        ..Attributes::default()
-    };
-    writer.create(&Entry { path: Default::default(), kind: Kind::Directory, attributes })?;
-    let writer = receive(server, socket, (writer, None), done).await?;
-    let replaces_data = copy.replaces.is_some();
-    let finish = move || {
-        if replaces_data || !query.allow_empty {
-            check_not_empty(&directory, replaces_data)?;
-        }
-        writer.sync()
-    };
-    off_thread(finish).await?
-}
-
-/// A `tar` that fails still writes a valid, empty archive. Directories alone may start a new volume, but don't replace data.
-fn check_not_empty(directory: &Path, replaces_data: bool) -> io::Result<()> {
-    for found in tree::Walk::new(std::fs::File::open(directory)?, Default::default()).skip(1) {
-        if found?.entry.kind != Kind::Directory || !replaces_data {
-            return Ok(());
-        }
-    }
-    Err(io::Error::other("the source has no files: check its path, or the command that wrote the archive"))
-}
-
 /// Unpacks what the client sends. A client that leaves, or is silent, cuts the archive off.
-async fn receive<B: Backend>(
+pub(super) async fn receive<B: Backend>(
     server: &Server<B>,
     socket: &mut WebSocket,
     (writer, rename): (TreeWriter, Option<std::path::PathBuf>),
@@ -230,7 +126,7 @@ async fn receive<B: Backend>(
 }
 
 /// Ends work when the daemon stops, or the caller's token does.
-async fn while_allowed<B: Backend, T>(
+pub(super) async fn while_allowed<B: Backend, T>(
     server: &Server<B>,
     caller: Caller,
     work: impl Future<Output = T>,
@@ -242,7 +138,7 @@ async fn while_allowed<B: Backend, T>(
     }
 }
 
-async fn finish<B: Backend>(server: &Server<B>, mut socket: WebSocket, bytes: Answer<u64>) {
+pub(super) async fn finish<B: Backend>(server: &Server<B>, mut socket: WebSocket, bytes: Answer<u64>) {
     let told = bytes.map_or_else(
         |error| ArchiveTold::Failed { error },
         |bytes| ArchiveTold::Done { bytes: Bytes(bytes) },

@@ -11,6 +11,7 @@ mod elsewhere;
 pub(super) mod events;
 pub(super) mod exec;
 pub(super) mod forward;
+pub(super) mod imports;
 mod log_selection;
 pub(super) mod logs;
 mod merge;

@@ -39,6 +39,7 @@ fn request(web: &str, entries: &[(&str, &[u8])]) -> DeployRequest {
         grace: None,
         commit: None,
         preconditions: None,
+        unpublished: false,
     }
 }
 

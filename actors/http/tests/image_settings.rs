@@ -29,6 +29,7 @@ fn file(web: &str) -> DeployRequest {
         grace: None,
         commit: None,
         preconditions: None,
+        unpublished: false,
     }
 }
 

@@ -53,6 +53,7 @@ fn placed(place: &str) -> DeployRequest {
         grace: None,
         commit: None,
         preconditions: None,
+        unpublished: false,
     }
 }
 

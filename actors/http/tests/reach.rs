@@ -49,6 +49,7 @@ pub(super) async fn deploy_source(
         grace: None,
         commit: None,
         preconditions: None,
+        unpublished: false,
     };
     let deployed = api(town, role).deploy(&request).await;
     town.room.settle();

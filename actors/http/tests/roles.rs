@@ -413,6 +413,7 @@ async fn deployer_of_one_project_gets_no_part_of_a_host_of_another() {
             grace: None,
             commit: None,
             preconditions: None,
+            unpublished: false,
         }
     };
     let (site, login) = (r#""blog.test""#, r#""blog.test" path="/login""#);
@@ -454,6 +455,7 @@ async fn deployer_of_one_project_has_no_node_ask_its_own_programs_for_images() {
         grace: None,
         commit: None,
         preconditions: None,
+        unpublished: false,
     };
     let Err(ClientError::Refused(error)) = town.api(&held).deploy(&file("1")).await else {
         panic!("the node asked itself")

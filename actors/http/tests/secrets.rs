@@ -62,6 +62,7 @@ fn file(source: &str) -> DeployRequest {
         grace: None,
         commit: None,
         preconditions: None,
+        unpublished: false,
     }
 }
 

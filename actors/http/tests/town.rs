@@ -180,6 +180,7 @@ impl Town {
                 grace: None,
                 commit: None,
                 preconditions: None,
+                unpublished: false,
             })
             .unwrap(),
             "tasks" => format!(r#"{{"project":"{about}","image":"web:2"}}"#),

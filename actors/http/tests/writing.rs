@@ -46,6 +46,7 @@ fn file(source: &str) -> DeployRequest {
         grace: None,
         commit: None,
         preconditions: None,
+        unpublished: false,
     }
 }
 

@@ -13,6 +13,7 @@ use tokio_tungstenite::tungstenite::{self, Message};
 use super::error::{ClientError, Disconnect};
 use super::exec::{Socket, open_socket};
 use super::transport::Transport;
+use crate::adoption::MirrorPass;
 use crate::archives::{ArchiveAsk, ArchiveTold, PROTOCOL};
 
 pub struct ArchiveSocket {
@@ -57,6 +58,14 @@ impl ArchiveSocket {
             error = send => Ok(Err(error)),
             told = last_word(&mut messages, &self.endpoint, None) => told.map(Ok),
         }
+    }
+
+    /// Has the node make a pass over a directory. Returns the bytes that all passes have copied.
+    pub async fn mirror(&mut self, pass: MirrorPass) -> Result<u64, ClientError> {
+        let text = serde_json::to_string(&pass).map_err(|source| ClientError::Request { source })?;
+        // A server that has closed has said why, and that is still to be read.
+        let _ = self.socket.send(Message::text(text)).await;
+        last_word(&mut self.socket, &self.endpoint, None).await
     }
 
     /// Passes the parts of an archive on, and returns its length.

@@ -37,7 +37,7 @@ pub use stream::{EventStream, StreamEvent, StreamItem};
 pub use tls::Addresses;
 pub use transport::{Dial, Stream};
 
-use crate::archives::{ArchiveAsk, ArchiveTold};
+use crate::archives::ArchiveTold;
 use crate::endpoint::{Answerer, Effect, EmptyAnswer, Endpoint, Events, Messages, Octets, Payload, Route};
 use crate::logs::{self, LogChunk, LogLine, LogQuery};
 use crate::paths::{CONSISTENT, PathNames, with_word};
@@ -212,9 +212,9 @@ impl Api {
     }
 
     /// Opens a route that carries an archive.
-    pub async fn archive<P: PathNames, I: Payload>(
+    pub async fn archive<P: PathNames, I: Payload, A: Payload>(
         &self,
-        endpoint: Endpoint<P, I, Messages<ArchiveAsk, ArchiveTold>>,
+        endpoint: Endpoint<P, I, Messages<A, ArchiveTold>>,
         names: &P,
         input: &I,
     ) -> Result<ArchiveSocket, ClientError> {

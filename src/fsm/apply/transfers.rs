@@ -31,6 +31,9 @@ impl Cluster {
                 self.restore_secrets(&project);
                 Ok(CommandOutput::Plain)
             }
+            DataCommand::AssignVolume(id, place) => {
+                self.assign_volume(&id, place).map(|()| CommandOutput::Plain)
+            }
             DataCommand::Cloud(command) => self.run_cloud_command(command),
             DataCommand::SetStore(store) => self.set_store(store.map(|store| *store)),
             DataCommand::RequestBackup(volume) => self.request_backup(&volume),

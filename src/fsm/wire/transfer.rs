@@ -1,5 +1,6 @@
 //! Encodes and decodes transfers of volumes, and the commands for transfers and backups.
 
+use mill_model::volume::ReplicaPath;
 use mill_model::{Bytes, NodeId, TransferId};
 use mill_protos::v1 as pb;
 use pb::advance_transfer::Step;
@@ -39,6 +40,12 @@ impl Wire for DataCommand {
                 Kind::ForgetDeletion(pb::ForgetDeletion { volume: id.to_string(), at_ms: at.0 })
             }
             Self::RestoreSecrets(project) => Kind::RestoreSecrets(project.to_string()),
+            Self::AssignVolume(id, place) => Kind::AssignVolume(pb::AssignVolume {
+                volume: id.to_string(),
+                service: place.service.to_string(),
+                slot: place.slot,
+                path: place.path.clone(),
+            }),
             Self::ReportPresence(report) => Kind::ReportPresence(report.wire()),
             Self::ReportBackup { volume, result } => Kind::ReportBackup(pb::ReportBackup {
                 volume: volume.as_ref().map(ToString::to_string),
@@ -76,6 +83,10 @@ pub(super) fn command(message: pb::DataCommand) -> Result<DataCommand, Malformed
             DataCommand::ForgetDeletion(text(&message.volume, "volume")?, time(message.at_ms))
         }
         Kind::RestoreSecrets(project) => DataCommand::RestoreSecrets(text(&project, "project name")?),
+        Kind::AssignVolume(pb::AssignVolume { volume, service, slot, path }) => DataCommand::AssignVolume(
+            text(&volume, "volume")?,
+            ReplicaPath { service: text(&service, "service name")?, slot, path },
+        ),
         Kind::ReportPresence(message) => DataCommand::ReportPresence(volume::read_presence(&message)?),
         Kind::ReportBackup(message) => DataCommand::ReportBackup {
             volume: message.volume.map(|volume| text(&volume, "volume")).transpose()?,

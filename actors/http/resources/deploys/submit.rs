@@ -53,8 +53,14 @@ async fn deploy<B: Backend>(Call { server, caller, .. }: Call<B>, request: Deplo
             humantime::format_duration(DURATION_MAX)
         )));
     }
-    let PreparedDeploy { target, notes, mut warnings, secrets } =
+    let PreparedDeploy { mut target, notes, mut warnings, secrets } =
         prepare(&server, &caller, &request, Purpose::Deploy).await?;
+    if request.unpublished {
+        for service in &mut target.services {
+            service.routes.clear();
+            service.listen.clear();
+        }
+    }
     warnings.extend(about_services(notes));
     let wanted = intent(&server, &caller, request, target, secrets);
     let deploy = begin(&server, caller, wanted).await?;

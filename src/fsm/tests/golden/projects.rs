@@ -118,6 +118,9 @@ fn undoes_a_purge(author: &mut Author) {
     let project: ProjectName = "undone".parse().unwrap();
     let volumes = ["a", "b"].map(|name| (name.parse().unwrap(), None));
     import(author, &project, volumes.into());
+    let place =
+        mill_model::volume::ReplicaPath { service: "db".parse().unwrap(), slot: 1, path: "/data".to_owned() };
+    author.writes(4, DataCommand::AssignVolume("undone/b".parse().unwrap(), place).into());
     let secret: SecretId = "undone/key".parse().unwrap();
     let by = "ann".to_owned();
     author.writes(4, Command::SetSecret { secret: secret.clone(), sealed: vec![7; 8], by: by.clone() });
