@@ -5,8 +5,8 @@ use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::Ui;
 use crate::{
-    Command, actors, allocs, backup, cert, complete, compose, console, context, cp, dashboard, deploy, dns,
-    doctor, down, drain, env, events, exec, history, image, init, inspect, join, kill, login, logs,
+    Command, actors, adopt, allocs, backup, cert, complete, compose, console, context, cp, dashboard, deploy,
+    dns, doctor, down, drain, env, events, exec, history, image, init, inspect, join, kill, login, logs,
     maintenance, man, mesh, node, nodes, notify, plan, port_forward, promote, provider, ps, rebalance,
     recover, registry, restart, rollback, routes, run, scale, secret, services, settings, ship, spawn,
     status, stop, token, top, undeploy, unseal, up, version, volume, why,
@@ -19,6 +19,7 @@ impl Command {
         Some(match self {
             Self::Up(args) => &args.reach,
             Self::Down(args) => &args.reach,
+            Self::Adopt(args) => &args.reach,
             Self::Compose(args) => &args.reach,
             Self::Env(args) => args.reach(),
             Self::Maintenance(args) => args.reach(),
@@ -97,6 +98,7 @@ pub(super) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, command: &Comm
     match command {
         Command::Up(args) => up::run(ui, invocation, args).await,
         Command::Down(args) => down::run(ui, invocation, args).await,
+        Command::Adopt(args) => adopt::run(ui, invocation, args).await,
         Command::Compose(args) => compose::run(ui, invocation, args).await,
         Command::Env(args) => env::run(ui, invocation, args).await,
         Command::Maintenance(args) => maintenance::run(ui, invocation, args).await,

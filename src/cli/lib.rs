@@ -6,6 +6,7 @@
 //! The commands that work on the machine of a node ([`NodeCommand`]) are only read here.
 
 mod actors;
+mod adopt;
 mod allocs;
 mod attach;
 mod attachments;
@@ -151,6 +152,7 @@ pub(crate) struct Cli {
 enum Command {
     Up(Box<up::UpArgs>),
     Down(Box<down::DownArgs>),
+    Adopt(Box<adopt::AdoptArgs>),
     #[command(alias = "validate")]
     Plan(Box<plan::PlanArgs>),
     Deploy(Box<deploy::DeployArgs>),

@@ -22,7 +22,7 @@ const GROUPS: [(&str, &str); 7] = [
     ("Nodes", "nodes node drain resume remove reboot upgrade rebalance mesh"),
     ("Cluster", "init join leave settings provider unseal recover notify ship"),
     ("Access, web", "login logout context token registry cert ui maintenance"),
-    ("This machine", "dev doctor daemon plane halt clean completions version"),
+    ("This machine", "adopt dev doctor daemon plane halt clean completions version"),
 ];
 
 pub(super) fn text() -> String {

@@ -41,6 +41,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &PlanArg
     deployment.require_state()?;
     let api = invocation.api()?;
     choices::remind(ui, &deployment)?;
+    crate::adopt::twin::warn(ui, &api, &deployment).await?;
     links::warn(ui, &api, &deployment).await?;
     mounts::warn_of_undeployed(ui, &deployment)?;
     let builds = PendingBuilds::find(&api, &mut deployment, &BuildArgs::default()).await?;

@@ -40,6 +40,7 @@ pub struct Container {
     pub name: String,
     /// The ID of its image.
     pub image: String,
+    pub created: String,
     pub state: ContainerState,
     pub config: ContainerConfig,
     pub host_config: HostConfig,

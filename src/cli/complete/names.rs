@@ -365,6 +365,7 @@ mod tests {
             ("compose run", "name"),
             ("halt", "name"),
             ("image push", "name"),
+            ("adopt", "name"),
             ("init", "name"),
             ("cert remove", "host"),
             ("dns", "name"),

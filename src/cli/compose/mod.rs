@@ -168,7 +168,7 @@ pub(super) fn as_docker(error: CliError) -> CliError {
 }
 
 /// Runs a step whose answers a script doesn't expect on stdout.
-async fn on_stderr<T>(ui: &mut Ui<'_>, step: impl AsyncFnOnce(&mut Ui<'_>) -> T) -> T {
+pub(crate) async fn on_stderr<T>(ui: &mut Ui<'_>, step: impl AsyncFnOnce(&mut Ui<'_>) -> T) -> T {
     let stderr = RefCell::new(&mut *ui.talk);
     let mut inner = Ui {
         data: &mut SharedWriter(&stderr),

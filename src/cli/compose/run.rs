@@ -140,6 +140,7 @@ async fn begin(
     let api = connect(ui, target.invocation, false).await?;
     deployment.require_state()?;
     target.confirm_identity(ui, false).await?;
+    crate::adopt::twin::confirm(ui, &api, &deployment, false).await?;
     links::confirm(ui, &api, &deployment, false).await?;
     mounts::warn_of_undeployed(ui, &deployment)?;
     let builds = PendingBuilds::find(&api, &mut deployment, &args.build.reusing_latest()).await?;

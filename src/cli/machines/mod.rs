@@ -14,6 +14,7 @@ mod login;
 mod machine;
 mod public_address;
 pub(crate) mod reboot;
+mod remote_mill;
 mod selection;
 mod setup;
 pub(crate) mod upgrade;
@@ -21,6 +22,8 @@ mod wait;
 
 pub use install::set_release_url;
 use mill_local::signal::{SignalKind, signal};
+pub(crate) use remote_mill::RemoteMill;
+pub(crate) use selection::SshArgs;
 pub(crate) use setup::SetupArgs;
 
 use crate::error::CliError;

@@ -11,7 +11,7 @@ pub(super) fn of(path: &[&str]) -> &'static [Example] {
     all.find(|(command, _)| *command == path).map_or(&[], |(_, examples)| examples)
 }
 
-const EXAMPLES: [(&str, &[Example]); 138] = [
+const EXAMPLES: [(&str, &[Example]); 139] = [
     (
         "",
         &[
@@ -149,6 +149,13 @@ const EXAMPLES: [(&str, &[Example]); 138] = [
     ),
     ("resume", &[("mill resume node-2", "Allow scheduling on the node again.")]),
     ("remove", &[("mill remove node-2", "Remove the node permanently.")]),
+    (
+        "adopt",
+        &[
+            ("mill adopt shop --dry-run", "Show what an adoption of Docker's project shop would do."),
+            ("mill adopt shop", "Take it over, with its images and data."),
+        ],
+    ),
     ("reboot", &[("mill reboot --all", "Reboot every node, one at a time.")]),
     ("upgrade", &[("mill upgrade", "Bring all nodes to this client's release.")]),
     ("node add", &[("mill node add root@203.0.113.4", "Install Mill on a machine and join it.")]),

@@ -66,7 +66,7 @@ pub(crate) async fn warn(
 }
 
 /// Adds the targets of the confirmed links to the request's origin.
-pub(super) fn record(deployment: &mut Deployment) {
+pub(crate) fn record(deployment: &mut Deployment) {
     let Some(project) = &deployment.compose else { return };
     let state = project.model.deployed();
     let recorded = state.origin.as_ref().and_then(|origin| origin.link_targets.clone());

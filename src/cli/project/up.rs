@@ -13,6 +13,7 @@ use mill_model::{Commit, Phase};
 use super::choices::{self, Proposal};
 use super::data::{self, InitialData};
 use super::{UpOptions, changes, exited, links, mounts};
+use crate::adopt::twin;
 use crate::compose::{deployed_spec, identity};
 use crate::config_file::{Deployment, FileArgs, Format};
 use crate::error::CliError;
@@ -69,6 +70,7 @@ impl Up<'_> {
         deployment.require_state()?;
         deployment.warn_of_override(ui)?;
         choices::remind(ui, deployment)?;
+        twin::confirm(ui, api, deployment, self.options.yes).await?;
         for _ in 1..PLANS_MAX {
             match Box::pin(self.submit(ui, api, deployment)).await {
                 Err(error) if error.refusal == Some(Code::Outdated) => {

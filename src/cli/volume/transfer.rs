@@ -175,7 +175,7 @@ pub(crate) async fn follow(
     }
 }
 
-fn failure(transfer: &Transfer) -> CliError {
+pub(crate) fn failure(transfer: &Transfer) -> CliError {
     let (what, hint) = match transfer.kind {
         _ if transfer.failover => {
             ("didn't fail over", "the volume still belongs to its old node; fix the cause and try again")
