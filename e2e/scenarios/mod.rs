@@ -8,6 +8,7 @@ use crate::harness::{Failed, Machine, SystemdMachine, World};
 
 mod access;
 mod addresses;
+mod adoption;
 mod api;
 mod applications;
 mod backups;

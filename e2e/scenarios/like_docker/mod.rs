@@ -11,7 +11,7 @@ use std::process::Command;
 
 pub use self::applications::APPLICATIONS;
 use super::compose::write;
-use super::{Scenario, ScenarioSetup};
+use super::{Scenario, ScenarioSetup, adoption};
 use crate::harness::hosts::Hosts;
 use crate::harness::json::Fields as _;
 use crate::harness::{Context as _, Failed, Machine, docker};
@@ -35,6 +35,9 @@ pub(super) const DATA: Scenario = Scenario {
 
 /// They need `dockerd`, and `docker-compose` 2 or later.
 pub const ON_DOCKER: &[Scenario] = &[
+    adoption::SUCCEEDS,
+    adoption::FAILS,
+    adoption::INTERRUPTED,
     Scenario {
         name: "docker_agrees_on_lifecycle",
         setup: ScenarioSetup::Machine(|machine| on_docker(machine, &LIFECYCLE_CASE)),
@@ -91,9 +94,9 @@ const DATA_CASE: Case =
     Case { files: &[("compose.yaml", include_str!("data.yaml"))], transcript: include_str!("data.txt") };
 
 /// The commands that a transcript calls `compose` and `engine`.
-struct Commands {
-    compose: String,
-    engine: String,
+pub(super) struct Commands {
+    pub(super) compose: String,
+    pub(super) engine: String,
 }
 
 fn on_mill(machine: &Machine, nodes: u8, case: &Case) -> Result<(), Failed> {
@@ -114,7 +117,7 @@ pub(super) fn from_a_client(hosts: &Hosts, case: &Case) -> Result<(), Failed> {
 }
 
 /// Returns the admin's token.
-fn form_cluster(hosts: &Hosts) -> Result<String, Failed> {
+pub(super) fn form_cluster(hosts: &Hosts) -> Result<String, Failed> {
     let first = &hosts.all[0];
     let created = first.mill.json(&["init"])?;
     for host in hosts.all.iter().skip(1) {
@@ -136,7 +139,7 @@ fn on_docker(machine: &Machine, case: &Case) -> Result<(), Failed> {
 }
 
 /// Runs a case in a new project directory of the first host.
-fn play(hosts: &Hosts, case: &Case, commands: &Commands) -> Result<(), Failed> {
+pub(super) fn play(hosts: &Hosts, case: &Case, commands: &Commands) -> Result<(), Failed> {
     let host = &hosts.all[0];
     let (project, programs) = (host.folder.join("my_app"), host.folder.join("programs"));
     [&project, &programs].into_iter().try_for_each(fs::create_dir_all).or_fail("a folder")?;
