@@ -9,6 +9,7 @@
 //!   right after the other, and the ratio is the median of the rounds' ratios.
 //! - **Counted and spread.** A median without its count and its p10 and p90 says nothing.
 
+mod adoption;
 mod backups;
 mod cluster;
 mod deploy;
@@ -56,6 +57,7 @@ pub const BENCHES: &[Scenario] = &[
     Scenario { name: "bench_swarm", setup: ScenarioSetup::Machine(swarm::compare) },
     Scenario { name: "bench_network", setup: ScenarioSetup::Machine(network::beside_docker) },
     Scenario { name: "bench_edit", setup: ScenarioSetup::Machine(edit::beside_docker) },
+    Scenario { name: "bench_adoption", setup: ScenarioSetup::Machine(adoption::downtime) },
     Scenario { name: "bench_mesh", setup: ScenarioSetup::Machine(mesh::between_two) },
     Scenario { name: "bench_idle", setup: ScenarioSetup::Machine(idle::leader) },
     Scenario { name: "bench_nodes", setup: ScenarioSetup::Machine(idle::nodes) },
