@@ -11,11 +11,13 @@ use mill_api::ClientError;
 use mill_api::adoption::{PREFETCH, PrefetchRequest};
 use mill_local::docker::{self, DockerError, Image};
 use mill_local::image::LocalImage;
+use mill_model::image::DEFAULT_TAG;
 use mill_model::{ImageRef, NodeName, Workload};
 
 use super::plan::AdoptionPlan;
+use crate::config_file::adopted_tag;
 use crate::error::CliError;
-use crate::image::{PendingFiles, push_latest};
+use crate::image::{PendingFiles, push_as};
 use crate::ui::Ui;
 
 /// Puts the images into the plan's request.
@@ -28,6 +30,8 @@ pub(super) async fn take(ui: &mut Ui<'_>, api: &Api, plan: &mut AdoptionPlan) ->
         let Some(container) = docker.containers_of(&service.key).next() else { continue };
         ui.say(&format!("taking the image of {}", service.name))?;
         let pinned = docker.images.get(&container.image).and_then(|image| in_registry(&service.image, image));
+        let has_origin = pinned.is_some() || service.is_built;
+        let tag = if has_origin { None } else { service.image.parse().ok().as_ref().and_then(adopted_tag) };
         let image = match pinned {
             Some(image) if !service.is_built && prefetch(api, node, &image).await.is_ok() => image,
             _ => {
@@ -35,7 +39,7 @@ pub(super) async fn take(ui: &mut Ui<'_>, api: &Api, plan: &mut AdoptionPlan) ->
                     .map_err(DockerError::from)?;
                 let repository =
                     Workload { project: deployment.spec.name.clone(), name: service.name.clone() };
-                push_latest(ui, api, &image, repository).await?
+                push_as(ui, api, &image, repository, tag.as_deref().unwrap_or(DEFAULT_TAG)).await?
             }
         };
         deployment.request.images.insert(service.name, image);

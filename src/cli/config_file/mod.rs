@@ -23,7 +23,7 @@ use mill_config::{Code, ValidConfig};
 use mill_model::choices::ServicePort;
 use mill_model::{ImageRef, ProjectName, ProjectSpec, WorkloadName};
 
-pub(crate) use self::pull::{Pull, PullPolicy};
+pub(crate) use self::pull::{Pull, PullPolicy, adopted_tag};
 pub(crate) use self::source::{ComposeChanges, Format, SourceArgs};
 use super::compose::{ComposeFiles, ComposeProject};
 use super::error::{CliError, draw};

@@ -1,7 +1,8 @@
 //! Decides which services keep the image that their tag meant when it was last pulled or deployed.
 
-use mill_model::ImageRef;
+use mill_local::image::digest_of;
 use mill_model::pushed_image::CLUSTER_REGISTRY;
+use mill_model::{ImageRef, WorkloadName};
 
 use super::Deployment;
 
@@ -34,11 +35,31 @@ impl Pull {
     }
 }
 
+/// Returns the tag of an adopted image that Docker had under this name, and that came from no registry.
+pub(crate) fn adopted_tag(name: &ImageRef) -> Option<String> {
+    Some(format!("docker-{:.12}", digest_of(name.to_string().as_bytes()).ok()?.hex()))
+}
+
 impl Deployment {
+    /// Lists the adopted images whose names the file still has. In a registry, such a name may be a stranger's.
+    pub(crate) fn adopted_images(&self) -> Vec<(WorkloadName, ImageRef)> {
+        let adopted = self.spec.workloads().filter_map(|(name, container, _)| {
+            let known = self.compose.as_ref()?.model.deployed().images.get(name)?;
+            (known.registry == CLUSTER_REGISTRY && known.tag == adopted_tag(&container.image))
+                .then(|| (name.clone(), known.clone()))
+        });
+        adopted.collect()
+    }
+
     /// Pins the images that are kept, and has the cluster resolve the others. It must come before the builds.
     pub(crate) fn choose_images(&mut self, pull: Pull) {
         let Some(project) = &self.compose else { return };
         self.request.images.retain(|name, _| self.overridden.contains(name));
+        if pull.option != Some(PullPolicy::Always) {
+            for (name, image) in self.adopted_images() {
+                self.request.images.entry(name).or_insert(image);
+            }
+        }
         let kept = project.model.summaries().into_iter().filter(|service| pull.keeps(&service.pull_policy));
         for name in kept.map(|service| service.name).filter(|name| !self.overridden.contains(name)) {
             let Some((_, container, _)) = self.spec.workloads().find(|(own, ..)| **own == name) else {

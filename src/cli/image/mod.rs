@@ -20,7 +20,7 @@ use mill_api::images::Image;
 use mill_config::authoring::likeness;
 use mill_local::builder::{Builder, BuilderImage};
 use mill_local::image::{ArchiveError, LocalImage};
-use mill_model::image::DEFAULT_TAG;
+
 use mill_model::pushed_image::CLUSTER_REGISTRY;
 use mill_model::{ImageRef, Workload};
 
@@ -154,16 +154,17 @@ async fn push(ui: &mut Ui<'_>, invocation: &Invocation, args: &PushArgs) -> Resu
     ui.answer(&serde_json::json!({ "image": sent }), |_, _| format!("{name}\n"))
 }
 
-/// Makes an image the newest of its name.
-pub(crate) async fn push_latest(
+/// Sends an image, and waits for its second copy.
+pub(crate) async fn push_as(
     ui: &mut Ui<'_>,
     api: &Api,
     image: &LocalImage,
     repository: Workload,
+    tag: &str,
 ) -> Result<ImageRef, CliError> {
     let mut steps = Steps::new(ui, repository.name.as_str().len());
     let to = Destination::choose(api, &api.images().await?, repository);
-    let sent = Upload { to, tag: DEFAULT_TAG, source: None }.send(ui, &mut steps, image).await?;
+    let sent = Upload { to, tag, source: None }.send(ui, &mut steps, image).await?;
     await_copies(ui, &mut steps, api, &sent).await?;
     Ok(sent)
 }
