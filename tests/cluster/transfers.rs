@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use mill_api::adoption::{MIRROR, MirrorPass, MirrorQuery};
 use mill_api::backups::{LIST, REQUEST, SET_STORE, StoreRequest};
 use mill_api::nodes::RemoveQuery;
 use mill_api::status::PROBLEMS;
@@ -169,6 +170,30 @@ async fn import_replaces_the_files_only_if_all_of_them_arrive() {
         .unwrap();
     assert_eq!(ended(&api, &whole).await.state, TransferState::Done);
     has_rows(&town, home, "imported").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn import_of_a_directory_counts_only_after_its_last_pass() {
+    let (town, home, by) = with_database(47).await;
+    let api = town.machines[by].api();
+    let source = tempfile::tempdir().unwrap();
+    let query = MirrorQuery { path: source.path().display().to_string() };
+    fs::write(only_copy(&town).await.1, "old").unwrap();
+    tokio::time::resume();
+
+    for (is_finished, expected) in [(false, "old"), (true, "last")] {
+        fs::write(source.path().join("rows"), "live").unwrap();
+        let begun = begin(&api, TransferKind::Import, None).await;
+        let mut socket = api.archive(MIRROR, &id(), &query).await.unwrap();
+        socket.mirror(MirrorPass::Live).await.unwrap();
+        fs::write(source.path().join("rows"), "last").unwrap();
+        if is_finished {
+            socket.mirror(MirrorPass::Last).await.unwrap();
+        }
+        drop(socket);
+        ended(&api, &begun).await;
+        has_rows(&town, home, expected).await;
+    }
 }
 
 async fn import(api: &Api, parts: archive::Parts) -> Transfer {
