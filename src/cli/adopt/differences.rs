@@ -17,7 +17,9 @@ const BUILT_IN_NETWORKS: [&str; 3] = ["bridge", "host", "none"];
 /// Returns a sentence for each difference. None has a variable's value.
 pub(super) fn find(docker: &RunningProject, model: &Model, spec: &ProjectSpec) -> Vec<String> {
     let mut found = neighbours(docker);
-    let file = model.to_json();
+    // That form is a Compose file again, in which each `$` is doubled.
+    let file: Value =
+        serde_json::from_str(&model.to_json().to_string().replace("$$", "$")).unwrap_or_default();
     let services = model.summaries();
     for service in services.iter().filter(|service| service.is_selected && service.replicas > 0) {
         let key = &service.key;

@@ -13,7 +13,7 @@ services:
   db:
     image: postgres
     command: serve --password tulip
-    environment: {PASSWORD: tulip}
+    environment: {HASH: $$2a, PASSWORD: tulip}
     ports: ['127.0.0.1:5432:5432']
     volumes: ['db_data:/data', '/srv/dumps:/dumps']
   reports: {image: reports, profiles: [monthly], volumes: ['reports:/reports']}
@@ -27,7 +27,7 @@ fn docker() -> RunningProject {
         "Id": "1", "Name": "/shop-db-1", "Image": "image", "Created": "",
         "State": {"Running": true, "Paused": false, "StartedAt": ""},
         "Config": {
-            "Env": ["PASSWORD=tulip"],
+            "Env": ["HASH=$2a", "PASSWORD=tulip"],
             "Cmd": ["serve", "--password", "tulip"],
             "Labels": {"com.docker.compose.service": "db"},
         },
