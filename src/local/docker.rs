@@ -1,6 +1,6 @@
 //! Inspects, stops and starts the Compose projects of this machine's Docker Engine, with its command line.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -18,6 +18,8 @@ const HOST: &str = "--host=unix:///run/docker.sock";
 
 /// The files by which a running engine is known. A connection to its socket would make systemd start a stopped one.
 const PID_FILES: [&str; 2] = ["/run/docker.pid", "/run/snap.docker/docker.pid"];
+
+const TCP_LISTEN: &str = "0A";
 
 #[derive(Debug, Error)]
 pub enum DockerError {
@@ -55,6 +57,8 @@ pub struct ContainerState {
     /// Also true while it is paused or restarting.
     pub running: bool,
     pub paused: bool,
+    #[serde(default)]
+    pub pid: u32,
     pub started_at: String,
 }
 
@@ -155,6 +159,18 @@ impl Container {
 
     pub fn label(&self, name: &str) -> Option<&str> {
         self.config.labels.compose(name)
+    }
+
+    /// Lists the TCP ports on which its network namespace listens (`proc_net`(5)).
+    pub fn listening_ports(&self) -> BTreeSet<u16> {
+        let tables = ["tcp", "tcp6"].map(|name| {
+            std::fs::read_to_string(format!("/proc/{}/net/{name}", self.state.pid)).unwrap_or_default()
+        });
+        let port = |line: &str| match line.split_whitespace().collect::<Vec<_>>().as_slice() {
+            [_, local, _, TCP_LISTEN, ..] => u16::from_str_radix(local.split_once(':')?.1, 16).ok(),
+            _ => None,
+        };
+        tables.iter().flat_map(|table| table.lines()).filter_map(port).collect()
     }
 
     /// Lists its published ports, each with the container's port.

@@ -6,7 +6,8 @@ services:
   web:
     <<: *base
     image: only-on-this-server
-    command: [httpd, -f, -h, /site]
+    command: [sh, -c, "until [ -e /installed -o ! -e /uploads/install ]; do sleep 1; done; httpd -f -h /site"]
+    healthcheck: {test: "true", interval: 1s}
     env_file: .env
     ports: ["8080:80"]
     volumes: ["order_data:/orders", "./uploads:/uploads"]

@@ -10,6 +10,7 @@ mod differences;
 mod docker_project;
 mod images;
 mod journal;
+mod listeners;
 mod plan;
 mod storage;
 mod switch;

@@ -17,7 +17,7 @@ use super::copies::{Copies, POLL_INTERVAL};
 use super::docker_project::{ProjectSource, is_part_of};
 use super::journal::{Journal, SECRET, Stage};
 use super::plan::AdoptionPlan;
-use super::{images, twin};
+use super::{images, listeners, twin};
 use crate::compose::deployed_spec;
 use crate::config_file::Deployment;
 use crate::error::CliError;
@@ -106,6 +106,7 @@ async fn start(
     }) {
         return Err(started_meanwhile(new));
     }
+    let open_ports = listeners::find(plan);
     journal.begin(api, Stage::Switching).await?;
     // After a reboot, both Docker's and Mill's containers would write to the bind mounts.
     on_containers(&["update", "--restart=no"], journal.containers().map(|it| &it.id)).await?;
@@ -125,7 +126,9 @@ async fn start(
     copies.finish().await?;
     mounts::prepare(ui, api, &plan.deployment).await?;
     check_stopped(journal).await?;
+    let deadline = Instant::now() + patience;
     deploy_unpublished(ui, api, &plan.deployment, patience).await?;
+    listeners::wait(api, &open_ports, deadline).await?;
     check_anonymous_volumes(api, plan).await?;
     check_stopped(journal).await?;
     Ok(stopped_at)
