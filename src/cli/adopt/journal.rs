@@ -84,7 +84,7 @@ impl Journal {
     }
 
     pub(super) async fn load(api: &Api, project: &ProjectName) -> Result<Option<Self>, CliError> {
-        let id = secret_of(project)?;
+        let id = secret_of(project, SECRET)?;
         let value = match api.secret_value(&id, None).await {
             Err(ClientError::Refused(refusal)) if refusal.code == Code::NotFound => return Ok(None),
             value => value?,
@@ -99,12 +99,12 @@ impl Journal {
     pub(super) async fn begin(&mut self, api: &Api, stage: Stage) -> Result<(), CliError> {
         self.stage = stage;
         let value = Value::new(SecretBox::new(serde_json::to_vec(self)?));
-        api.call(SET, &secret_of(&self.project)?, &SetRequest { value, if_version: None }).await?;
+        api.call(SET, &secret_of(&self.project, SECRET)?, &SetRequest { value, if_version: None }).await?;
         Ok(())
     }
 
     pub(super) async fn delete(&self, api: &Api) -> Result<(), CliError> {
-        api.delete_secret(&secret_of(&self.project)?).await?;
+        api.delete_secret(&secret_of(&self.project, SECRET)?).await?;
         Ok(())
     }
 
@@ -148,7 +148,7 @@ impl Journal {
     }
 }
 
-fn secret_of(project: &ProjectName) -> Result<SecretId, CliError> {
-    let name = SecretName::new(SECRET).map_err(|error| CliError::new(Exit::Failed, error.to_string()))?;
+pub(super) fn secret_of(project: &ProjectName, name: &str) -> Result<SecretId, CliError> {
+    let name = SecretName::new(name).map_err(|error| CliError::new(Exit::Failed, error.to_string()))?;
     Ok(SecretId::of_project(project.clone(), name))
 }

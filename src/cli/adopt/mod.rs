@@ -12,6 +12,7 @@ mod images;
 mod journal;
 mod listeners;
 mod plan;
+pub(crate) mod server_files;
 mod storage;
 mod switch;
 #[cfg(test)]

@@ -9,7 +9,6 @@ use mill_api::{Api, ClientError, Code};
 use mill_compose::{DockerSocket, Variables};
 use mill_local::docker::{self, Container};
 use mill_local::signal::{SignalKind, signal};
-use mill_model::text::space;
 use mill_model::{ProjectName, VolumeId};
 use tokio::time::{sleep, timeout};
 
@@ -17,7 +16,7 @@ use super::copies::{Copies, POLL_INTERVAL};
 use super::docker_project::{ProjectSource, is_part_of};
 use super::journal::{Journal, SECRET, Stage};
 use super::plan::AdoptionPlan;
-use super::{images, listeners, twin};
+use super::{images, listeners, server_files, twin};
 use crate::compose::deployed_spec;
 use crate::config_file::Deployment;
 use crate::error::CliError;
@@ -27,7 +26,7 @@ use crate::invocation::Invocation;
 use crate::project::down::volumes_of;
 use crate::project::{links, mounts};
 use crate::readiness::{self, Patience};
-use crate::ui::{Ui, count, duration};
+use crate::ui::{Ui, count, duration, transfer};
 use crate::up::ports;
 use crate::{env, follow};
 
@@ -110,7 +109,7 @@ async fn start(
     journal.begin(api, Stage::Switching).await?;
     // After a reboot, both Docker's and Mill's containers would write to the bind mounts.
     on_containers(&["update", "--restart=no"], journal.containers().map(|it| &it.id)).await?;
-    ui.say(&format!("copied {}; stopping Docker's containers", space(bytes)))?;
+    ui.say(&format!("copied {}; stopping Docker's containers", transfer(bytes)))?;
     let stopped_at = Instant::now();
     for group in journal.groups.iter().rev() {
         on_containers(&["stop"], group.iter().map(|it| &it.id)).await?;
@@ -202,6 +201,7 @@ async fn publish(
         let deploy = api.deploy(&deployment.request).await.map_err(|error| deployment.refused(error))?;
         await_success(api, deploy).await?;
         ports::check(ui, api, &deployment.spec).await?;
+        server_files::record(api, deployment, &journal.source).await?;
         journal.delete(api).await
     };
     Box::pin(steps).await.map_err(|error| unfinished(journal, error))

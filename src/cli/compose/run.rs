@@ -11,6 +11,7 @@ use serde_json::{Map, Value, json};
 
 use super::inside::service_and_command;
 use super::{Target, find_service, on_stderr, up};
+use crate::adopt::{server_files, twin};
 use crate::config_file::{ComposeChanges, FileArgs, Pull, PullPolicy};
 use crate::error::CliError;
 use crate::exec::task_input::InputMode;
@@ -140,7 +141,9 @@ async fn begin(
     let api = connect(ui, target.invocation, false).await?;
     deployment.require_state()?;
     target.confirm_identity(ui, false).await?;
-    crate::adopt::twin::confirm(ui, &api, &deployment, false).await?;
+    twin::confirm(ui, &api, &deployment, false).await?;
+    // A run stores the secrets of its files.
+    server_files::confirm(ui, &api, &deployment, &target.invocation.shell().directory, false).await?;
     links::confirm(ui, &api, &deployment, false).await?;
     mounts::warn_of_undeployed(ui, &deployment)?;
     let builds = PendingBuilds::find(&api, &mut deployment, &args.build.reusing_latest()).await?;

@@ -13,7 +13,7 @@ use mill_model::{Commit, Phase};
 use super::choices::{self, Proposal};
 use super::data::{self, InitialData};
 use super::{UpOptions, changes, exited, links, mounts};
-use crate::adopt::twin;
+use crate::adopt::{server_files, twin};
 use crate::compose::{deployed_spec, identity};
 use crate::config_file::{Deployment, FileArgs, Format};
 use crate::error::CliError;
@@ -71,6 +71,22 @@ impl Up<'_> {
         deployment.warn_of_override(ui)?;
         choices::remind(ui, deployment)?;
         twin::confirm(ui, api, deployment, self.options.yes).await?;
+        let directory = &self.invocation.shell().directory;
+        let replaces_server_files =
+            server_files::confirm(ui, api, deployment, directory, self.options.yes).await?;
+        let deploy = self.submit_until_current(ui, api, deployment).await?;
+        if replaces_server_files {
+            server_files::forget(api, deployment).await?;
+        }
+        Ok(deploy)
+    }
+
+    async fn submit_until_current(
+        &self,
+        ui: &mut Ui<'_>,
+        api: &Api,
+        deployment: &mut Deployment,
+    ) -> Result<Deploy, CliError> {
         for _ in 1..PLANS_MAX {
             match Box::pin(self.submit(ui, api, deployment)).await {
                 Err(error) if error.refusal == Some(Code::Outdated) => {
