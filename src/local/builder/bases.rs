@@ -1,4 +1,4 @@
-//! Finds the images that a Dockerfile builds on.
+//! Finds the images and the mounted files that a Dockerfile builds on.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -11,14 +11,31 @@ pub fn base_images(spec: &BuildSpec) -> Vec<String> {
         let flags = spec.flags.iter().filter(|(flag, _)| *flag == wanted);
         flags.filter_map(|(_, value)| value.as_deref()?.split_once('=')).collect()
     };
-    let read = || std::fs::read_to_string(Path::new(&spec.context).join(&spec.dockerfile)).ok();
-    let dockerfile = spec.inline.clone().or_else(read).unwrap_or_default();
+    let dockerfile = dockerfile(spec);
     let contexts = pairs("build-context");
     let resolve = |name: String| match contexts.get(name.as_str()) {
         Some(context) => context.strip_prefix("docker-image://").map(str::to_owned),
         None => Some(name),
     };
     references(&dockerfile, &pairs("build-arg")).into_iter().filter_map(resolve).collect()
+}
+
+/// Returns true if a step has a bind mount, which is the default type of `--mount`.
+///
+/// Buildah reuses such a step although the mounted files have changed: 1.28 always, and 1.43 for some forms.
+pub(super) fn has_bind_mount(spec: &BuildSpec) -> bool {
+    let is_other = |options: &str| {
+        ["cache", "secret", "ssh", "tmpfs"].iter().any(|kind| options.contains(&format!("type={kind}")))
+    };
+    dockerfile(spec)
+        .split_whitespace()
+        .filter_map(|word| word.strip_prefix("--mount="))
+        .any(|options| !is_other(options))
+}
+
+fn dockerfile(spec: &BuildSpec) -> String {
+    let read = || std::fs::read(Path::new(&spec.context).join(&spec.dockerfile)).unwrap_or_default();
+    spec.inline.clone().unwrap_or_else(|| String::from_utf8_lossy(&read()).into_owned())
 }
 
 fn references(dockerfile: &str, arguments: &BTreeMap<&str, &str>) -> Vec<String> {

@@ -177,7 +177,10 @@ impl Builder {
         output: Option<&File>,
         heard: &mut dyn FnMut(&str),
     ) -> Result<(), BuildError> {
-        let spec = environment::hide_arguments(build.spec);
+        let mut spec = environment::hide_arguments(build.spec);
+        if matches!(self, Self::Podman | Self::Buildah) && bases::has_bind_mount(&spec) {
+            spec.flags.push(("no-cache", None));
+        }
         match self.run_build_command(Build { spec: &spec, ..build }, more, output, heard).await {
             Err(BuildError::Failed { lines, .. })
                 if self == Self::Buildctl && lines.iter().any(|line| line.contains(VALUE_REQUIRED)) =>

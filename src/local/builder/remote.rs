@@ -10,7 +10,7 @@ use mill_model::{BuildSpec, SecretBox};
 use thiserror::Error;
 
 use super::ignore::IgnoreRules;
-use super::{Build, Builder, arguments, environment};
+use super::{Build, Builder, arguments, bases, environment};
 use crate::image::{LocalFiles, LocalFilesError};
 
 /// Size of a Dockerfile, an ignore file or a secret. BuildKit allows a secret half as much.
@@ -62,6 +62,9 @@ impl RemoteBuild {
             return Err(RemoteBuildError::Unsupported(key));
         }
         let mut spec = environment::hide_arguments(build.spec);
+        if bases::has_bind_mount(&spec) {
+            spec.flags.push(("no-cache", None));
+        }
         let mut files = BTreeMap::new();
         let mut add_input = |bytes| {
             let name = format!("input-{}", files.len());
