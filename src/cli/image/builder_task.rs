@@ -48,7 +48,10 @@ pub(super) struct ScriptCall<'a> {
 impl BuilderTask {
     pub(super) async fn start(run: &mut BuildRun<'_, '_>, contexts: Vec<ImageRef>) -> Result<Self, CliError> {
         run.steps.begin(run.ui, "builder", "starting")?;
-        let task = run.api.call(START, &run.project, &BuilderRequest { contexts }).await?;
+        let task = run.api.call(START, &run.project, &BuilderRequest { contexts }).await;
+        let task = task.map_err(|error| {
+            CliError::from(error).context("the builder's task can't be started".to_owned())
+        })?;
         let id = task.id.clone();
         let node = until_running(run, task).await?;
         let api = run.api.clone();

@@ -31,6 +31,8 @@ pub enum RemoteBuildError {
     Unsupported(&'static str),
     #[error("Mill can't tell which files the pattern `{pattern}` in {path} excludes")]
     Pattern { path: PathBuf, pattern: String },
+    #[error("{0} and {1} differ, and builders disagree on which of them counts")]
+    TwoIgnoreFiles(PathBuf, PathBuf),
     #[error("{path} can't be read")]
     Unreadable { path: PathBuf, source: io::Error },
     #[error("the build context {path} can't be uploaded")]
@@ -124,6 +126,13 @@ fn ignore_rules(context: &Path, dockerfile: Option<&Path>) -> Result<IgnoreRules
         return Ok(IgnoreRules::default());
     };
 
+    let other = path.with_file_name(
+        path.file_name().unwrap_or_default().to_string_lossy().replace("dockerignore", "containerignore"),
+    );
+    if other.exists() && read(&other)? != read(&path)? {
+        return Err(RemoteBuildError::TwoIgnoreFiles(path, other));
+    }
+
     let Some(text) = String::from_utf8(read(&path)?).ok().filter(|text| !text.contains('\0')) else {
         return Err(RemoteBuildError::Unreadable {
             path,
@@ -196,5 +205,14 @@ mod tests {
         assert_ne!(context(b"", &all).unwrap(), only_code);
         assert!(matches!(context(b"src/**key.pem", &all), Err(RemoteBuildError::Pattern { .. })));
         assert!(matches!(context(b".\0e\0n\0v\0", &all), Err(RemoteBuildError::Unreadable { .. })));
+    }
+
+    #[test]
+    fn ignore_files_that_differ_are_refused() {
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(directory.path().join(".containerignore"), ".env").unwrap();
+        assert!(ignore_rules(directory.path(), None).unwrap().ignores(&[".env"]));
+        fs::write(directory.path().join(".dockerignore"), "target").unwrap();
+        assert!(matches!(ignore_rules(directory.path(), None), Err(RemoteBuildError::TwoIgnoreFiles(..))));
     }
 }
