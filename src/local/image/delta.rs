@@ -79,6 +79,10 @@ impl Signature {
         self.0.len()
     }
 
+    pub fn total_bytes(&self) -> u64 {
+        self.0.iter().map(length).sum()
+    }
+
     /// Returns the number of this layer's bytes that a base has too.
     pub fn shared_bytes(&self, base: &Self) -> u64 {
         let known = base.offsets();

@@ -17,6 +17,9 @@ const DELTA_TYPE: &str = "application/vnd.mill.delta.v1+gzip";
 /// A smaller layer is sent faster than the requests for a delta are answered.
 const DELTA_LAYER_BYTES_MIN: u64 = 64 << 10;
 
+/// A larger layer is first compared with its only base, because a useless delta takes seconds to compress.
+const UNCOMPARED_BYTES_MAX: u64 = 32 << 20;
+
 /// A delta must save this share of its layer to be worth the node's work.
 const DELTA_SAVING_PERCENT_MIN: u64 = 10;
 
@@ -55,9 +58,10 @@ impl LocalLayer {
     /// # Errors
     /// The layer can't be read, or the disk is full.
     pub fn delta(&self, bases: &[(BaseLayer, Signature)]) -> Result<Option<LayerDelta>, ArchiveError> {
-        let best = if bases.len() > 1 {
+        let best = if bases.len() > 1 || !bases.is_empty() && self.open()?.1.size > UNCOMPARED_BYTES_MAX {
             let own = Signature::of(self.uncompressed()?)?;
-            bases.iter().max_by_key(|(_, signature)| own.shared_bytes(signature))
+            let best = bases.iter().max_by_key(|(_, signature)| own.shared_bytes(signature));
+            best.filter(|(_, signature)| saves_enough(own.shared_bytes(signature), own.total_bytes()))
         } else {
             bases.first()
         };
@@ -65,7 +69,7 @@ impl LocalLayer {
 
         let file = temporary_file()?;
         let sizes = delta::write(self.uncompressed()?, signature, &file).map_err(of_copying)?;
-        if sizes.copied * 100 < sizes.total * DELTA_SAVING_PERCENT_MIN {
+        if !saves_enough(sizes.copied, sizes.total) {
             return Ok(None);
         }
         let blob = LocalBlob::new(DELTA_TYPE, Extent::whole(file)?)?;
@@ -142,4 +146,8 @@ pub fn compress_all(layers: &[&LocalLayer]) -> Result<Vec<LocalBlob>, ArchiveErr
         })?;
     }
     Ok(blobs)
+}
+
+const fn saves_enough(shared: u64, total: u64) -> bool {
+    shared * 100 >= total * DELTA_SAVING_PERCENT_MIN
 }
