@@ -153,7 +153,7 @@ const HTML: &str = "text/html; charset=utf-8";
 const MAINTENANCE_RETRY_SECONDS: u32 = 60;
 
 fn accepts_html(request: &RequestHeader) -> bool {
-    words(&request.headers, &ACCEPT).any(|kind| kind.starts_with("text/html"))
+    words(&request.headers, ACCEPT).any(|kind| kind.starts_with("text/html"))
 }
 
 /// With 503 and `Retry-After`, search engines keep the pages that they know.

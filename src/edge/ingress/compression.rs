@@ -45,7 +45,7 @@ impl Compression {
         if !shrinks(response) {
             return Ok(None);
         }
-        if !words(&response.headers, &VARY).any(|word| word.eq_ignore_ascii_case("accept-encoding")) {
+        if !words(&response.headers, VARY).any(|word| word.eq_ignore_ascii_case("accept-encoding")) {
             response.append_header(VARY, "Accept-Encoding")?;
         }
         let place = takes_gzip(request).then(|| Arc::clone(places).try_acquire_owned().ok());
@@ -90,7 +90,7 @@ fn shrinks(response: &ResponseHeader) -> bool {
             .is_none_or(|length: u64| length >= BYTES_MIN)
         && !headers.contains_key(CONTENT_ENCODING)
         && !is_event_stream(headers)
-        && !words(headers, &CACHE_CONTROL).any(|word| word.eq_ignore_ascii_case("no-transform"))
+        && !words(headers, CACHE_CONTROL).any(|word| word.eq_ignore_ascii_case("no-transform"))
 }
 
 fn takes_gzip(request: &RequestHeader) -> bool {
@@ -99,5 +99,5 @@ fn takes_gzip(request: &RequestHeader) -> bool {
         let weight = weight.split_once('=').and_then(|(_, weight)| weight.trim().parse::<f32>().ok());
         coding.trim().eq_ignore_ascii_case("gzip") && weight.is_none_or(|weight| weight > 0.0)
     };
-    request.method != Method::HEAD && words(&request.headers, &ACCEPT_ENCODING).any(is_gzip)
+    request.method != Method::HEAD && words(&request.headers, ACCEPT_ENCODING).any(is_gzip)
 }

@@ -1,6 +1,6 @@
 //! Heads of requests and responses on their way through the ingress. Pingora has dropped what is about one connection.
 
-use http::header::{ACCEPT, CONNECTION, CONTENT_TYPE, COOKIE, EXPECT, HOST, TE, UPGRADE};
+use http::header::{ACCEPT, AsHeaderName, CONNECTION, CONTENT_TYPE, COOKIE, EXPECT, HOST, TE, UPGRADE};
 use http::uri::Authority;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Version};
 use pingora_core::Result;
@@ -8,12 +8,13 @@ use pingora_http::{RequestHeader, ResponseHeader};
 
 use super::origin::Origin;
 
-pub(super) const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
-pub(super) const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
-const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
-pub(super) const FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
-pub(super) const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
-const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
+// Pingora copies a `HeaderName` to keep its spelling, but borrows a string.
+pub(super) const REQUEST_ID: &str = "x-request-id";
+pub(super) const FORWARDED_FOR: &str = "x-forwarded-for";
+const FORWARDED_HOST: &str = "x-forwarded-host";
+pub(super) const FORWARDED_PORT: &str = "x-forwarded-port";
+pub(super) const FORWARDED_PROTO: &str = "x-forwarded-proto";
+const REAL_IP: &str = "x-real-ip";
 
 /// Headers of a response that are about its connection alone (RFC 9110 §7.6.1). Pingora sets the others itself.
 const OF_CONNECTION: [HeaderName; 2] =
@@ -39,24 +40,22 @@ fn authority(request: &RequestHeader) -> Option<Authority> {
 /// lets a server do: curl and Java offer HTTP/2 in this way.
 pub(super) fn wants_websocket(request: &RequestHeader) -> bool {
     // Pingora doesn't ask for `Connection: upgrade`, so a request without it would get one, too.
-    words(&request.headers, &UPGRADE).any(|word| word.eq_ignore_ascii_case("websocket"))
+    words(&request.headers, UPGRADE).any(|word| word.eq_ignore_ascii_case("websocket"))
 }
 
 /// Returns true if a visitor sends the body only when it is asked for it.
 pub(super) fn waits_to_continue(request: &RequestHeader) -> bool {
-    words(&request.headers, &EXPECT).any(|word| word.eq_ignore_ascii_case("100-continue"))
+    words(&request.headers, EXPECT).any(|word| word.eq_ignore_ascii_case("100-continue"))
 }
 
 /// Returns true if a request says that its client has used HTTPS with a proxy.
 pub(super) fn claims_https(request: &RequestHeader) -> bool {
-    words(&request.headers, &FORWARDED_PROTO)
-        .next()
-        .is_some_and(|scheme| scheme.eq_ignore_ascii_case("https"))
+    words(&request.headers, FORWARDED_PROTO).next().is_some_and(|scheme| scheme.eq_ignore_ascii_case("https"))
 }
 
 /// Returns true if a request asks for a stream of events.
 pub(super) fn wants_events(request: &RequestHeader) -> bool {
-    words(&request.headers, &ACCEPT).any(|kind| kind.starts_with("text/event-stream"))
+    words(&request.headers, ACCEPT).any(|kind| kind.starts_with("text/event-stream"))
 }
 
 /// Returns true if a response sends events for as long as both sides like.
@@ -65,10 +64,7 @@ pub(super) fn is_event_stream(headers: &HeaderMap) -> bool {
 }
 
 /// The items of a header that is a list. One that is no text is empty, and doesn't hide its neighbours.
-pub(super) fn words<'a>(
-    headers: &'a HeaderMap,
-    name: &HeaderName,
-) -> impl DoubleEndedIterator<Item = &'a str> + use<'a> {
+pub(super) fn words(headers: &HeaderMap, name: impl AsHeaderName) -> impl DoubleEndedIterator<Item = &str> {
     let items =
         headers.get_all(name).into_iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
     items.map(|item| str::from_utf8(item).unwrap_or_default().trim())
@@ -140,7 +136,7 @@ pub(super) fn for_replica(
         }
     }
     // gRPC servers want to see it (RFC 9110 §10.1.4).
-    if request.version == Version::HTTP_2 && words(&original.headers, &TE).any(|word| word == "trailers") {
+    if request.version == Version::HTTP_2 && words(&original.headers, TE).any(|word| word == "trailers") {
         request.insert_header(TE, HeaderValue::from_static("trailers"))?;
     }
     Ok(())
@@ -149,9 +145,11 @@ pub(super) fn for_replica(
 /// Makes a replica's response one to the visitor.
 pub(super) fn for_visitor(response: &mut ResponseHeader, id: &HeaderValue) -> Result<()> {
     if response.status != StatusCode::SWITCHING_PROTOCOLS {
-        let named = words(&response.headers, &CONNECTION).filter_map(|word| HeaderName::try_from(word).ok());
-        let named: Vec<HeaderName> = named.filter(|name| response.headers.contains_key(name)).collect();
-        for name in named.iter().chain(&OF_CONNECTION) {
+        let is_dropped = |name: &&HeaderName| OF_CONNECTION.contains(name);
+        let named = words(&response.headers, CONNECTION).filter(|word| response.headers.contains_key(*word));
+        let mut dropped: Vec<HeaderName> = named.filter_map(|word| HeaderName::try_from(word).ok()).collect();
+        dropped.extend(response.headers.keys().filter(is_dropped).cloned());
+        for name in &dropped {
             response.remove_header(name);
         }
     }

@@ -68,14 +68,14 @@ impl Origin {
     pub(super) fn behind(&self, headers: &HeaderMap, table: &IngressTable) -> Self {
         // Each proxy adds its client at the end. Whatever stands before the last stranger may be made up.
         let mut visitor = self.address;
-        for hop in words(headers, &FORWARDED_FOR).rev().map_while(address) {
+        for hop in words(headers, FORWARDED_FOR).rev().map_while(address) {
             visitor = hop;
             if !table.is_proxy(hop) {
                 break;
             }
         }
-        let scheme = words(headers, &FORWARDED_PROTO).next().and_then(scheme);
-        let port = words(headers, &FORWARDED_PORT).next().and_then(|port| port.parse().ok());
+        let scheme = words(headers, FORWARDED_PROTO).next().and_then(scheme);
+        let port = words(headers, FORWARDED_PORT).next().and_then(|port| port.parse().ok());
         match port.or(scheme.map(Scheme::port)) {
             Some(port) => Self::new(visitor, scheme.unwrap_or(self.scheme), port),
             None => Self { port_text: self.port_text.clone(), ..Self::new(visitor, self.scheme, 0) },
@@ -115,8 +115,9 @@ mod tests {
             (&["192.0.2.7, unknown"], "10.0.0.1"),
             (&["198.51.100.1", "caf\u{e9}, 192.0.2.7"], "192.0.2.7"),
         ] {
-            let headers =
-                lines.iter().map(|line| (FORWARDED_FOR, HeaderValue::from_bytes(line.as_bytes()).unwrap()));
+            let headers = lines.iter().map(|line| {
+                (FORWARDED_FOR.parse().unwrap(), HeaderValue::from_bytes(line.as_bytes()).unwrap())
+            });
             let expected = Origin::new(visitor.parse().unwrap(), Scheme::Http, 80);
             assert_eq!(proxy.behind(&headers.collect(), &table), expected, "{lines:?}");
         }
