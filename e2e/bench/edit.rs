@@ -73,6 +73,11 @@ pub(super) fn beside_docker(machine: &mut Machine) -> Result<(), Failed> {
 
     laptop.run("tc qdisc add dev eth0 root tbf rate 20mbit burst 32k latency 50ms")?;
     bench.compare("20 Mbit/s", rounds, "docker")?;
+
+    // A builder in a virtual machine can't reach the client's loopback address either.
+    laptop.run("iptables --insert INPUT --in-interface lo --protocol tcp --jump REJECT")?;
+    bench.compare("20 Mbit/s, full export", rounds, "docker")?;
+
     bench.compare("20 Mbit/s, first build on the node", 1, "node")?;
     bench.compare("20 Mbit/s, built on the node", rounds, "node")
 }

@@ -21,7 +21,6 @@ pub mod images;
 pub mod ingress;
 pub mod logs;
 pub mod machine;
-pub mod memory;
 pub mod mesh;
 pub mod mounts;
 pub mod net;

@@ -11,6 +11,8 @@ mod doctor;
 #[cfg(target_os = "linux")]
 mod faults;
 #[cfg(target_os = "linux")]
+mod memory;
+#[cfg(target_os = "linux")]
 mod node;
 #[cfg(target_os = "linux")]
 #[cfg(test)]

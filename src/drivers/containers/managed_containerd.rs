@@ -290,10 +290,14 @@ fn start(config: &OwnConfig, socket: &Path) -> Result<u32, OwnError> {
     for name in systemd::VARIABLES {
         command.env_remove(name);
     }
-    // SAFETY: between fork and exec only `setsid` is called, which is async-signal-safe and allocates nothing.
+    // SAFETY: between fork and exec only two system calls are made, which allocate nothing.
     #[expect(unsafe_code, reason = "a session of its own needs a call between fork and exec")]
     unsafe {
-        command.pre_exec(|| rustix::process::setsid().map(|_| ()).map_err(io::Error::from));
+        command.pre_exec(|| {
+            // Mill's allocator has disabled them for this process, and containers would inherit that.
+            rustix::thread::disable_transparent_huge_pages(false)?;
+            rustix::process::setsid().map(drop).map_err(io::Error::from)
+        });
     }
     let mut child = command.spawn().map_err(system("start", Path::new("containerd")))?;
     let pid = child.id();

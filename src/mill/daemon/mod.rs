@@ -26,7 +26,6 @@ use mill_drivers::disk::RealDisk;
 use mill_drivers::host;
 use mill_drivers::logs::FileLogs;
 use mill_drivers::machine::{HostDrivers, HostNodeDrivers};
-use mill_drivers::memory;
 use mill_drivers::mesh::KernelMesh;
 use mill_drivers::net::TlsNet;
 use mill_drivers::node_directory::NodeDirectory;
@@ -41,6 +40,7 @@ use tokio::runtime::Handle;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::task::spawn_blocking;
 
+use crate::memory;
 use crate::settings::{Log, NodeConfig, PlaneStarter};
 use crate::{doctor, faults, service_notify};
 use log_fields::LogFields;
@@ -56,7 +56,6 @@ const DISK_THREADS: usize = 512;
 /// Runs a node until it is told to stop.
 pub(crate) fn run(config: &NodeConfig, dev: bool) -> Result<Exit, CliError> {
     start_logging(&config.log);
-    memory::bound();
     mill_actors::recorder::install_in_daemon();
     // Secrets pass through this process.
     host::forbid_core_dumps();

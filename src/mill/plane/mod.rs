@@ -11,7 +11,6 @@ use mill_drivers::cgroups::{CgroupFreezer, Cgroups};
 use mill_drivers::clock::{Clock as _, SystemClock};
 use mill_drivers::handover::{self, Inheritance, Launch, Replacement, SocketStore};
 use mill_drivers::logs::FileLogs;
-use mill_drivers::memory;
 use mill_drivers::mesh::TunnelMesh;
 use mill_drivers::net::TlsNet;
 use mill_drivers::process::{Lock, allow_all_files};
@@ -25,6 +24,7 @@ use tracing::{info, warn};
 
 use crate::daemon::{failed, start_logging};
 use crate::faults;
+use crate::memory;
 use crate::service_notify;
 use crate::settings::PlaneConfig;
 
@@ -47,7 +47,6 @@ pub(crate) fn run(config: &PlaneConfig) -> Result<Exit, CliError> {
         return replace::run(config);
     }
     start_logging(&config.log);
-    memory::tune_for_traffic();
     mill_actors::recorder::install_in_plane();
     allow_all_files();
     let manager = ServiceManager::found();
