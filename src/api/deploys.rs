@@ -169,6 +169,12 @@ pub struct DeployRequest {
     /// Deploy the services without their routes and published ports. A later deploy adds those without replacing containers.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unpublished: bool,
+    /// Services and tasks to stop, start or restart in the same deploy. `start` runs a task again, and `stop` stores it without a run.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub actions: BTreeMap<WorkloadName, RunAction>,
+    /// Services and tasks that are deployed keep their config. Only their numbers of replicas follow the file.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub no_recreate: bool,
 }
 
 /// Conditions for a deploy or a rollback. Nodes before Mill 0.3 refuse them.
@@ -219,6 +225,8 @@ impl DeployRequest {
             commit: None,
             preconditions: None,
             unpublished: false,
+            actions: BTreeMap::new(),
+            no_recreate: false,
         }
     }
 }
@@ -262,7 +270,7 @@ pub struct ScaleRequest {
 pub struct RunStateRequest {
     /// The change.
     pub action: RunAction,
-    /// The services, at least one.
+    /// The services, at least one. A task can be started or restarted, which runs it again.
     pub services: BTreeSet<WorkloadName>,
     /// Time from the stop signal to SIGKILL for the replicas that are stopped: `30s`. By default that of their config.
     #[serde(default, skip_serializing_if = "Option::is_none", with = "mill_model::time::optional_human")]

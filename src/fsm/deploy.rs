@@ -1,7 +1,7 @@
 //! Deploys: attempts to bring a project to a new config. All of one is state, so that it outlives its
 //! leader (docs/reference/guarantees.md P6); `src/control` moves it on.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,6 +22,10 @@ use crate::trial::{CanaryPhase, Regression};
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub enum DeployKind {
     Deploy,
+    /// A deploy that also stops, starts or restarts services and tasks, as `mill compose up` and `create` do.
+    Up {
+        actions: BTreeMap<WorkloadName, RunAction>,
+    },
     Rollback {
         /// The deploy whose target comes back.
         to: DeployId,
@@ -48,6 +52,16 @@ pub enum DeployKind {
 }
 
 impl DeployKind {
+    /// Returns the action for a task. The restart of one service never affects a task, even if it names one.
+    pub fn task_action(&self, name: &WorkloadName) -> Option<RunAction> {
+        self.run_action(name).filter(|_| !matches!(self, Self::Restart { .. }))
+    }
+
+    /// Returns true if the target comes from a file.
+    pub const fn has_new_config(&self) -> bool {
+        matches!(self, Self::Deploy | Self::Up { .. })
+    }
+
     /// Returns true if the target was made from the project's config at that time. Queued behind another deploy, such
     /// a deploy would undo the other's changes.
     pub const fn is_relative(&self) -> bool {
@@ -59,6 +73,7 @@ impl DeployKind {
         match self {
             Self::RunState { action, services } if services.contains(name) => Some(*action),
             Self::Restart { service } if service == name => Some(RunAction::Restart),
+            Self::Up { actions } => actions.get(name).copied(),
             _ => None,
         }
     }

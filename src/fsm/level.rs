@@ -57,7 +57,9 @@ use crate::{DataCommand, NewDeploy};
 ///     for a task.
 /// 25. AppArmor profiles, log sizes, MTUs and mount propagation of containers. IPv6 in private mode.
 /// 26. Builders. Imports of anonymous volumes.
-pub const LEVEL: u32 = 26;
+/// 27. Deploys with run actions, also for tasks. Optional dependencies, and restarts with a dependency. One-off containers.
+///     Variables in origins.
+pub const LEVEL: u32 = 27;
 
 /// The first at which a node may say what it is known by in the mesh.
 pub const MESH_KEYS: u32 = 4;
@@ -267,6 +269,9 @@ const BUILDERS: u32 = 26;
 /// The first level at which a project can be adopted from Docker.
 pub const ADOPTIONS: u32 = 26;
 
+/// The first level at which a deploy has run actions, and the other fields that Compose's commands need.
+pub const RUN_ACTIONS: u32 = 27;
+
 /// Levels before this one have no cluster any more: what they know isn't told apart from it.
 const OLDEST: u32 = 2;
 
@@ -364,6 +369,8 @@ impl NewDeploy {
     /// Returns the lowest level that understands the deploy.
     pub fn level(&self) -> u32 {
         let own = highest([
+            (RUN_ACTIONS, matches!(self.kind, DeployKind::Up { .. })),
+            (RUN_ACTIONS, self.target.tasks.iter().any(|task| self.kind.task_action(&task.name).is_some())),
             (REMOVALS, self.kind == DeployKind::Remove),
             (RUN_STATES, matches!(self.kind, DeployKind::RunState { .. })),
             (COMMITS, self.commit.is_some()),

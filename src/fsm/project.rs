@@ -52,6 +52,8 @@ pub struct Task {
     pub spec: Arc<TaskSpec>,
     /// The hash of that.
     pub hash: SpecHash,
+    /// True if it was created without being run. It runs before the services that need it are started.
+    pub is_pending: bool,
 }
 
 /// A deploy that has ended.

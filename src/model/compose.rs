@@ -111,6 +111,9 @@ pub struct DeployedProject {
     /// True while the cluster has nodes of a version without `apparmor`, `log-size`, `mtu` and `propagation`. Those don't send this field.
     #[serde(default = "always")]
     pub lacks_host_options: bool,
+    /// True while the cluster has nodes of a version whose deploys have no `actions`. Those don't send this field.
+    #[serde(default = "always")]
+    pub lacks_run_actions: bool,
     /// Its services and tasks that have the strict lifecycle, also after it was undeployed.
     #[serde(default)]
     pub strict: BTreeSet<WorkloadName>,

@@ -33,7 +33,7 @@ pub fn trial(trial: &mill_fsm::trial::Trial<'_>) -> Trial {
 pub fn action(kind: &DeployKind, target: &ProjectSpec) -> Action {
     let replicas = |name: &WorkloadName| target.service(name).map_or(0, |spec| spec.replicas);
     match kind {
-        DeployKind::Deploy | DeployKind::Remove => Action::Deploy,
+        DeployKind::Deploy | DeployKind::Remove | DeployKind::Up { .. } => Action::Deploy,
         DeployKind::Rollback { to } => Action::Rollback { to: *to },
         DeployKind::Scale { service } => {
             Action::Scale { service: service.clone(), replicas: replicas(service), services: vec![] }

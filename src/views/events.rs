@@ -164,7 +164,7 @@ fn because(phase: Phase, failure: Option<&Failure>) -> String {
 
 const fn asked_for(kind: &DeployKind) -> &'static str {
     match kind {
-        DeployKind::Deploy | DeployKind::Remove => "deploy",
+        DeployKind::Deploy | DeployKind::Remove | DeployKind::Up { .. } => "deploy",
         DeployKind::Rollback { .. } => "rollback",
         DeployKind::Scale { .. } => "scale",
         DeployKind::Restart { .. } => "restart",

@@ -20,11 +20,10 @@ pub fn plan(
     cluster: &Cluster,
     down: &DownNodes,
     target: &Arc<ProjectSpec>,
-    kept: &BTreeSet<WorkloadName>,
+    steps: &[Step],
     notes: &Notes,
 ) -> Plan {
-    let steps = cluster.preview(target, DeployKind::Deploy, kept);
-    let forecasts = forecast(cluster, down, target, &steps);
+    let forecasts = forecast(cluster, down, target, steps);
     let project = cluster.projects.get(&target.name);
     let planner = Planner { cluster, down, target, project, notes };
     let mut names = in_order(target);
@@ -210,6 +209,7 @@ impl Planner<'_> {
                 | DeployKind::Roll { .. }
                 | DeployKind::RunState { .. } => {}
                 DeployKind::Deploy
+                | DeployKind::Up { .. }
                 | DeployKind::Rollback { .. }
                 | DeployKind::Undeploy
                 | DeployKind::Remove => break,

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use mill_fsm::Cluster;
-use mill_fsm::level::{CHOICES, CONTAINER_NETWORK, HOST_OPTIONS, MONITORED_UPDATES, PROJECT_CHANGES};
+use mill_fsm::level::{
+    CHOICES, CONTAINER_NETWORK, HOST_OPTIONS, MONITORED_UPDATES, PROJECT_CHANGES, RUN_ACTIONS,
+};
 use mill_model::compose::{DeployedProject, DeployedService};
 use mill_model::spec::NodeMount;
 use mill_model::template::Part;
@@ -77,6 +79,7 @@ pub fn of(cluster: &Cluster, project: &ProjectName, here: &NodeName) -> Deployed
         lacks_update_monitor: cluster.level < MONITORED_UPDATES,
         lacks_private_mode: cluster.level < CONTAINER_NETWORK,
         lacks_host_options: cluster.level < HOST_OPTIONS,
+        lacks_run_actions: cluster.level < RUN_ACTIONS,
     };
     free_unused_name(cluster, project, &mut state);
     state

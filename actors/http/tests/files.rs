@@ -1,7 +1,5 @@
 //! Tests deploys with files that travel and with paths of a node.
 
-use std::collections::BTreeMap;
-
 use mill_api::deploys::DeployRequest;
 use mill_api::plan::Change;
 use mill_api::{ClientError, Code};
@@ -23,23 +21,12 @@ fn request(web: &str, entries: &[(&str, &[u8])]) -> DeployRequest {
         summary: None,
     };
     DeployRequest {
-        source: format!("service \"web\" {{ image \"r.test/web:1\"; {web} }}"),
-        file: "mill.kdl".to_owned(),
-        default_project: "shop".parse().unwrap(),
-        images: BTreeMap::new(),
-        file_images: BTreeMap::new(),
         files: [("conf".to_owned(), entries.iter().map(entry).collect())].into(),
-        secrets: Default::default(),
-        keep: Default::default(),
-        grants: vec![],
-        origin: None,
-        replace: false,
-        watch: None,
-        recreate: Default::default(),
-        grace: None,
-        commit: None,
-        preconditions: None,
-        unpublished: false,
+        ..DeployRequest::new(
+            format!("service \"web\" {{ image \"r.test/web:1\"; {web} }}"),
+            "mill.kdl",
+            "shop".parse().unwrap(),
+        )
     }
 }
 

@@ -1,7 +1,5 @@
 //! What a deploy takes from images, and what a plan warns about.
 
-use std::collections::BTreeMap;
-
 use mill_api::deploys::DeployRequest;
 use mill_api::{ClientError, Code};
 use mill_drivers::images::{ImageConfig, ImageHealthCheck, PullError};
@@ -12,25 +10,11 @@ use super::test_api::TestApi;
 use super::world::{World, workload};
 
 fn file(web: &str) -> DeployRequest {
-    DeployRequest {
-        source: format!("service \"web\" {{ image \"r.test/web:1\"; cpu 0.1; memory \"64M\"; {web} }}"),
-        file: "mill.kdl".to_owned(),
-        default_project: "shop".parse().unwrap(),
-        images: BTreeMap::new(),
-        file_images: BTreeMap::new(),
-        secrets: Default::default(),
-        keep: Default::default(),
-        grants: vec![],
-        origin: None,
-        replace: false,
-        files: Default::default(),
-        watch: None,
-        recreate: Default::default(),
-        grace: None,
-        commit: None,
-        preconditions: None,
-        unpublished: false,
-    }
+    DeployRequest::new(
+        format!("service \"web\" {{ image \"r.test/web:1\"; cpu 0.1; memory \"64M\"; {web} }}"),
+        "mill.kdl",
+        "shop".parse().unwrap(),
+    )
 }
 
 /// An API, and an image with a health check and a port.

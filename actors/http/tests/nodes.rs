@@ -36,25 +36,11 @@ fn words(labels: &Labels) -> Vec<String> {
 }
 
 fn placed(place: &str) -> DeployRequest {
-    DeployRequest {
-        source: format!("service \"web\" {{ image \"web:1\"; cpu 0.1; memory \"64M\"; {place}; }}"),
-        file: "mill.kdl".to_owned(),
-        default_project: "shop".parse().unwrap(),
-        images: [].into(),
-        file_images: Default::default(),
-        secrets: Default::default(),
-        keep: Default::default(),
-        grants: vec![],
-        origin: None,
-        replace: false,
-        files: Default::default(),
-        watch: None,
-        recreate: Default::default(),
-        grace: None,
-        commit: None,
-        preconditions: None,
-        unpublished: false,
-    }
+    DeployRequest::new(
+        format!("service \"web\" {{ image \"web:1\"; cpu 0.1; memory \"64M\"; {place}; }}"),
+        "mill.kdl",
+        "shop".parse().unwrap(),
+    )
 }
 
 #[tokio::test]

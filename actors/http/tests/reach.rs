@@ -32,25 +32,7 @@ pub(super) async fn deploy_source(
     source: String,
 ) -> Result<(), (Code, String)> {
     let (file, default_project) = ("mill.kdl".to_owned(), project.parse().unwrap());
-    let request = DeployRequest {
-        source,
-        file,
-        default_project,
-        images: [].into(),
-        file_images: Default::default(),
-        secrets: Default::default(),
-        keep: Default::default(),
-        grants: vec![],
-        origin: None,
-        replace: true,
-        files: Default::default(),
-        watch: None,
-        recreate: Default::default(),
-        grace: None,
-        commit: None,
-        preconditions: None,
-        unpublished: false,
-    };
+    let request = DeployRequest { replace: true, ..DeployRequest::new(source, file, default_project) };
     let deployed = api(town, role).deploy(&request).await;
     town.room.settle();
     deployed.map(drop).map_err(refusal)

@@ -395,25 +395,12 @@ async fn deployer_of_one_project_gets_no_part_of_a_host_of_another() {
     let file = |project: &str, routes: &[&str]| {
         let routes: String = routes.iter().map(|route| format!("route {route}; ")).collect();
         DeployRequest {
-            source: format!(
-                "project \"{project}\"\nservice \"web\" {{ image \"web:2\"; port 80; {routes} }}"
-            ),
-            file: "mill.kdl".into(),
-            default_project: "other".parse().unwrap(),
-            images: [].into(),
-            file_images: Default::default(),
-            secrets: Default::default(),
-            keep: Default::default(),
-            grants: vec![],
-            origin: None,
             replace: true,
-            files: Default::default(),
-            watch: None,
-            recreate: Default::default(),
-            grace: None,
-            commit: None,
-            preconditions: None,
-            unpublished: false,
+            ..DeployRequest::new(
+                format!("project \"{project}\"\nservice \"web\" {{ image \"web:2\"; port 80; {routes} }}"),
+                "mill.kdl",
+                "other".parse().unwrap(),
+            )
         }
     };
     let (site, login) = (r#""blog.test""#, r#""blog.test" path="/login""#);
@@ -439,23 +426,12 @@ async fn deployer_of_one_project_has_no_node_ask_its_own_programs_for_images() {
     let (.., held) = roles().into_iter().find(|(name, ..)| *name == "some").unwrap();
     let (.., all) = roles().into_iter().find(|(name, ..)| *name == "all").unwrap();
     let file = |tag: &str| DeployRequest {
-        source: format!("project \"shop\"\nservice \"web\" {{ image \"127.1:4400/web:{tag}\"; }}"),
-        file: "mill.kdl".into(),
-        default_project: "other".parse().unwrap(),
-        images: [].into(),
-        file_images: Default::default(),
-        secrets: Default::default(),
-        keep: Default::default(),
-        grants: vec![],
-        origin: None,
         replace: true,
-        files: Default::default(),
-        watch: None,
-        recreate: Default::default(),
-        grace: None,
-        commit: None,
-        preconditions: None,
-        unpublished: false,
+        ..DeployRequest::new(
+            format!("project \"shop\"\nservice \"web\" {{ image \"127.1:4400/web:{tag}\"; }}"),
+            "mill.kdl",
+            "other".parse().unwrap(),
+        )
     };
     let Err(ClientError::Refused(error)) = town.api(&held).deploy(&file("1")).await else {
         panic!("the node asked itself")

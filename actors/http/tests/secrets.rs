@@ -1,7 +1,5 @@
 //! Secrets over the API: set, listed, used by deploys, rolled, deleted; and never said.
 
-use std::collections::BTreeMap;
-
 use mill_api::deploys::{Action, DeployRequest, DeployState};
 use mill_api::plan::{Change, FieldChange};
 use mill_api::secrets::SecretUse;
@@ -45,25 +43,7 @@ service "plain" { image "r.test/web:1"; cpu 0.1; memory "64M"; }
 "#;
 
 fn file(source: &str) -> DeployRequest {
-    DeployRequest {
-        source: source.to_owned(),
-        file: "mill.kdl".to_owned(),
-        default_project: shop(),
-        images: BTreeMap::new(),
-        file_images: BTreeMap::new(),
-        secrets: Default::default(),
-        keep: Default::default(),
-        grants: vec![],
-        origin: None,
-        replace: false,
-        files: Default::default(),
-        watch: None,
-        recreate: Default::default(),
-        grace: None,
-        commit: None,
-        preconditions: None,
-        unpublished: false,
-    }
+    DeployRequest::new(source.to_owned(), "mill.kdl", shop())
 }
 
 async fn deploy(room: &TestApi, source: &str) -> DeployId {

@@ -164,23 +164,12 @@ impl Town {
         };
         let body = match route.path.rsplit('/').next().unwrap() {
             "plan" | "deploys" => serde_json::to_string(&DeployRequest {
-                source: format!("project \"{about}\"\nservice \"web\" {{ image \"web:2\"; }}"),
-                file: "mill.kdl".into(),
-                default_project: "other".parse().unwrap(),
-                images: [].into(),
-                file_images: BTreeMap::new(),
-                secrets: Default::default(),
-                keep: Default::default(),
-                grants: vec![],
-                origin: None,
                 replace: true,
-                files: Default::default(),
-                watch: None,
-                recreate: Default::default(),
-                grace: None,
-                commit: None,
-                preconditions: None,
-                unpublished: false,
+                ..DeployRequest::new(
+                    format!("project \"{about}\"\nservice \"web\" {{ image \"web:2\"; }}"),
+                    "mill.kdl",
+                    "other".parse().unwrap(),
+                )
             })
             .unwrap(),
             "tasks" => format!(r#"{{"project":"{about}","image":"web:2"}}"#),

@@ -1,6 +1,5 @@
 //! Writes: each becomes a command, or is refused in words.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,25 +28,7 @@ fn shop() -> ProjectName {
 }
 
 fn file(source: &str) -> DeployRequest {
-    DeployRequest {
-        source: source.to_owned(),
-        file: "mill.kdl".to_owned(),
-        default_project: shop(),
-        images: BTreeMap::new(),
-        file_images: BTreeMap::new(),
-        secrets: Default::default(),
-        keep: Default::default(),
-        grants: vec![],
-        origin: None,
-        replace: false,
-        files: Default::default(),
-        watch: None,
-        recreate: Default::default(),
-        grace: None,
-        commit: None,
-        preconditions: None,
-        unpublished: false,
-    }
+    DeployRequest::new(source.to_owned(), "mill.kdl", shop())
 }
 
 const SHOP: &str = r#"

@@ -24,7 +24,13 @@ const ABSENCE_TIME_MAX: Duration = Duration::from_secs(10);
 /// Returns the services that are monitored, once all steps are done.
 pub fn monitored<'a>(cluster: &Cluster, deploy: &'a Deploy) -> Vec<Trial<'a>> {
     let is_due = cluster.level >= MONITORED_UPDATES
-        && matches!(deploy.kind, DeployKind::Deploy | DeployKind::Rollback { .. } | DeployKind::Roll { .. })
+        && matches!(
+            deploy.kind,
+            DeployKind::Deploy
+                | DeployKind::Up { .. }
+                | DeployKind::Rollback { .. }
+                | DeployKind::Roll { .. }
+        )
         && deploy.is_active()
         && deploy.cancelled.is_none()
         && deploy.watch.is_none()

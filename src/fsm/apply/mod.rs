@@ -9,6 +9,7 @@ mod cloud;
 mod container_network;
 mod deploys;
 mod directories;
+mod due_tasks;
 mod images;
 mod join_uses;
 mod keys;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use mill_model::{DeployId, Phase, ProjectSpec, RunAction, ServiceSpec, TaskSpec, Workload, WorkloadName};
 
+use super::due_tasks::due_tasks;
 use crate::alloc::{Alloc, Version};
 use crate::cluster::{Cluster, Runnable};
 use crate::command::{ApplyResult, CommandOutput};
@@ -34,11 +35,7 @@ impl Cluster {
                 steps.insert(step.name.clone(), Step { ignores_health: false, ..step.clone() });
             }
         }
-        let started = steps.values().filter(|step| step.starts_anew()).map(|step| &step.name);
-        let due = match deploy.kind {
-            DeployKind::Deploy => due_tasks(&deploy.target, project, started.collect()),
-            _ => BTreeSet::new(),
-        };
+        let due = due_tasks(deploy, project, &steps);
         let tasks: Vec<Step> = deploy
             .target
             .tasks
@@ -109,7 +106,8 @@ impl Cluster {
             Some(_) => Change::Nothing,
         };
         // A rollback or a restart waits for no promotion.
-        let is_update = deploy.kind == DeployKind::Deploy && change == Change::Replace;
+        let is_update =
+            deploy.kind.has_new_config() && from.is_some_and(|from| from.version.hash != to.version.hash);
         let has_both = to.replicas > 0 && from.is_some_and(|from| from.replicas > 0);
         let canary = (is_update && has_both && spec.update.canary > 0).then_some(CanaryPhase::Starting);
         let ignores_health = spec.container.follows_docker() && !self.may_be_healthy(&workload);
@@ -228,9 +226,10 @@ impl Cluster {
                 project.services.insert(step.name.clone(), service);
             }
             (_, Some(spec), Some(to)) => {
-                let task = Task { spec: Arc::new(spec.clone()), hash: to.version.hash };
+                let is_pending = deploy.kind.task_action(&step.name) == Some(RunAction::Stop);
+                let task = Task { spec: Arc::new(spec.clone()), hash: to.version.hash, is_pending };
                 project.tasks.insert(step.name.clone(), task);
-                if step.change == Change::Run && deploy.kind == DeployKind::Deploy {
+                if step.change == Change::Run && deploy.kind.has_new_config() {
                     self.mark_as_cleaned(deploy, &step.name);
                 }
             }
@@ -259,31 +258,4 @@ impl Cluster {
             None => project.services.remove(name),
         };
     }
-}
-
-/// The tasks that a deploy runs: changed ones that are waited for or ask for it, and those for which a workload waits that is
-/// `started` or run.
-fn due_tasks<'a>(
-    target: &'a ProjectSpec,
-    project: &Project,
-    mut started: Vec<&'a WorkloadName>,
-) -> BTreeSet<WorkloadName> {
-    let of_services = target.services.iter().flat_map(|service| &service.depends_on);
-    let waited_for: BTreeSet<_> =
-        of_services.chain(target.tasks.iter().flat_map(|task| &task.depends_on)).collect();
-    let is_due = |spec: &&TaskSpec| {
-        let known = project.tasks.get(&spec.name);
-        // A task from before tasks ran by themselves may be one that resets a database.
-        let asks = spec.on_deploy == Some(true) && known.is_none_or(|task| task.spec.on_deploy.is_some());
-        known.map(|task| task.hash) != Some(task_hash(spec)) && (asks || waited_for.contains(&spec.name))
-    };
-    let changed: Vec<&WorkloadName> = target.tasks.iter().filter(is_due).map(|task| &task.name).collect();
-    let tasks: BTreeSet<&WorkloadName> = target.tasks.iter().map(|task| &task.name).collect();
-    let mut due: BTreeSet<WorkloadName> = changed.iter().copied().cloned().collect();
-    started.extend(changed);
-    while let Some(name) = started.pop() {
-        let needed = target.depends_on(name).iter().filter(|name| tasks.contains(name));
-        started.extend(needed.filter(|name| due.insert((*name).clone())));
-    }
-    due
 }

@@ -47,6 +47,15 @@ impl Wire for DeployKind {
         use pb::deploy_kind::Kind;
         let kind = match self {
             Self::Deploy => Kind::Deploy(pb::Empty {}),
+            Self::Up { actions } => Kind::Up(pb::Up {
+                actions: actions
+                    .iter()
+                    .map(|(name, action)| pb::NamedRunAction {
+                        name: name.to_string(),
+                        action: action.wire().into(),
+                    })
+                    .collect(),
+            }),
             Self::Rollback { to } => Kind::Rollback(to.0),
             Self::Scale { service } => Kind::Scale(service.to_string()),
             Self::Restart { service } => Kind::Restart(service.to_string()),
@@ -66,6 +75,13 @@ pub(super) fn deploy_kind(message: pb::DeployKind) -> Result<DeployKind, Malform
     use pb::deploy_kind::Kind;
     Ok(match required(message.kind, "deploy kind")? {
         Kind::Deploy(_) => DeployKind::Deploy,
+        Kind::Up(message) => {
+            let actions = message
+                .actions
+                .iter()
+                .map(|it| Ok((text(&it.name, "service name")?, run_action(it.action())?)));
+            DeployKind::Up { actions: actions.collect::<Result<_, Malformed>>()? }
+        }
         Kind::Rollback(to) => DeployKind::Rollback { to: DeployId(to) },
         Kind::Scale(service) => DeployKind::Scale { service: text(&service, "service name")? },
         Kind::Restart(service) => DeployKind::Restart { service: text(&service, "service name")? },
@@ -289,13 +305,13 @@ impl Wire for Task {
     type Message = pb::Task;
 
     fn wire(&self) -> pb::Task {
-        pb::Task { spec: Some(self.spec.wire()), hash: self.hash.0.to_vec() }
+        pb::Task { spec: Some(self.spec.wire()), hash: self.hash.0.to_vec(), pending: self.is_pending }
     }
 }
 
 pub(super) fn task(message: pb::Task) -> Result<Task, Malformed> {
     let spec = spec::task(required(message.spec, "task spec")?)?;
-    Ok(Task { spec: Arc::new(spec), hash: hash(&message.hash)? })
+    Ok(Task { spec: Arc::new(spec), hash: hash(&message.hash)?, is_pending: message.pending })
 }
 
 impl Wire for DeployRecord {

@@ -199,7 +199,9 @@ fn check_data(cluster: &Cluster, target: &ProjectSpec) -> Result<(), ApiError> {
 fn inherited_commit(cluster: &Cluster, project: &ProjectName, kind: &DeployKind) -> Option<Commit> {
     let source = match kind {
         DeployKind::Rollback { to } => *to,
-        DeployKind::Deploy | DeployKind::Undeploy | DeployKind::Remove => return None,
+        DeployKind::Deploy | DeployKind::Up { .. } | DeployKind::Undeploy | DeployKind::Remove => {
+            return None;
+        }
         DeployKind::Scale { .. }
         | DeployKind::Restart { .. }
         | DeployKind::Roll { .. }
@@ -220,7 +222,7 @@ fn current<'a>(cluster: &'a Cluster, change: &ProjectChange) -> Option<&'a Arc<m
     // A failed deploy or a removal may have left a config that is no release yet. A later rollback would skip it.
     let release =
         project.history.iter().rfind(|past| past.outcome == Outcome::Succeeded && past.is_release());
-    if *kind == DeployKind::Deploy && release.is_some_and(|past| !project.is(&past.target)) {
+    if kind.has_new_config() && release.is_some_and(|past| !project.is(&past.target)) {
         return None;
     }
     let newest = mill_views::projects::current(project).or(project.history.back())?;

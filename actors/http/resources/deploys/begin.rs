@@ -168,7 +168,8 @@ async fn set_run_state<B: Backend>(
     }
     let cluster = server.cluster().visible_to(&caller.role);
     let project = lookup::project(&cluster, &name)?;
-    for service in &services {
+    let runs_task = |name: &WorkloadName| action != RunAction::Stop && project.tasks.contains_key(name);
+    for service in services.iter().filter(|name| !runs_task(name)) {
         check_service(
             &server,
             &cluster,

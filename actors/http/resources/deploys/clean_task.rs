@@ -3,7 +3,7 @@
 //! The volume remembers the task, because a rollback or the file of an older branch may not name it.
 
 use mill_api::{ApiError, Code};
-use mill_fsm::{Change, Cluster, DeployKind};
+use mill_fsm::{Change, Cluster};
 use mill_model::ServiceSpec;
 
 use super::apply::DeployIntent;
@@ -24,7 +24,7 @@ pub(super) fn check(cluster: &Cluster, wanted: &DeployIntent) -> Result<(), ApiE
     {
         let Some(task) = volume.clean_task.as_ref().filter(|_| !volume.is_deleted) else { continue };
         let steps = cluster.preview(target, wanted.kind.clone(), &wanted.kept);
-        let runs = wanted.kind == DeployKind::Deploy
+        let runs = wanted.kind.has_new_config()
             && steps.iter().any(|step| step.name == *task && step.change == Change::Run);
         let mut public = target.services.iter().filter(|service| service.is_public());
         if let Some(early) = public.find(|service| !runs || !service.depends_on.contains(task)) {

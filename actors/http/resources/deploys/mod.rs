@@ -16,6 +16,7 @@ pub(super) mod privileges;
 pub(super) mod pull;
 pub(super) mod pushed_images;
 pub(super) mod reload;
+mod run_actions;
 mod sent_secrets;
 pub(super) mod submit;
 mod volume_sizes;

@@ -13,8 +13,10 @@ use mill_model::{ContainerSpec, ProjectSpec, SecretId, Workload};
 
 use super::apply::{DeployIntent, begin};
 use super::begin::spec_with;
+use super::images::containers_mut;
 use super::{pushed_images, submit};
 use crate::backend::Backend;
+use crate::http::lookup;
 use crate::http::router::{Answer, Call, Router};
 
 pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
@@ -26,11 +28,17 @@ async fn reload<B: Backend>(
     workload: Workload,
     request: DeployRequest,
 ) -> Answer<Deploy> {
-    let mut target = spec_with(&server, &caller, &workload)?;
     let cluster = server.cluster();
+    let mut target = lookup::project(&cluster.visible_to(&caller.role), &workload.project)?.spec();
+    if target.tasks.iter().all(|task| task.name != workload.name) {
+        target = spec_with(&server, &caller, &workload)?;
+    }
     let (parsed, secrets) = submit::read(&caller, &request, &cluster, server.backend.seal())?;
-    let sent = parsed.spec.service(&workload.name).filter(|_| parsed.spec.name == workload.project);
-    let deployed = target.services.iter_mut().find(|service| service.name == workload.name);
+    let sent = parsed
+        .spec
+        .workloads()
+        .find(|(name, ..)| **name == workload.name && parsed.spec.name == workload.project);
+    let deployed = containers_mut(&mut target).find(|(name, _)| **name == workload.name);
     // The layer of a stopped replica waits for a successor with the same files.
     let running =
         cluster.projects.get(&workload.project).and_then(|project| project.services.get(&workload.name));
@@ -38,7 +46,7 @@ async fn reload<B: Backend>(
         return Err(ApiError::new(Code::Conflict, format!("`{workload}` is stopped"))
             .hint("`mill up` starts it with the new files"));
     }
-    let both = deployed.zip(sent).map(|(deployed, sent)| (&mut deployed.container, &sent.container));
+    let both = deployed.zip(sent).map(|((_, deployed), (_, sent, _))| (deployed, sent));
     let Some((deployed, sent)) = both.filter(|(deployed, sent)| has_same_mounts(deployed, sent)) else {
         return Err(ApiError::new(Code::Conflict, format!("`{workload}` is deployed with other files"))
             .hint("`mill up` deploys the new ones"));

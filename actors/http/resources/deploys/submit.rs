@@ -17,12 +17,12 @@ use mill_views::exposure;
 use mill_views::plan::Notes;
 
 use super::apply::{self, DeployIntent, about_services, begin};
-use super::images::{UnresolvedImage, check_registries, containers_mut, pin};
+use super::images::{UnresolvedImage, check_registries, pin};
 use super::mount_access::{MountPolicy, deployed_specs};
 use super::sent_secrets::NewSecrets;
 use super::{
     abstract_sockets, anonymous_volumes, grants, image_settings, mounts, origin, privileges, pushed_images,
-    volume_sizes,
+    run_actions, volume_sizes,
 };
 use crate::backend::Backend;
 use crate::http::caller::Caller;
@@ -36,24 +36,29 @@ pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
     router.serve(plan::PLAN, plan).serve(deploys::DEPLOY, deploy);
 }
 
-async fn plan<B: Backend>(Call { server, caller, .. }: Call<B>, request: DeployRequest) -> Answer<Plan> {
-    let PreparedDeploy { target, notes, warnings, secrets } =
+async fn plan<B: Backend>(Call { server, caller, .. }: Call<B>, mut request: DeployRequest) -> Answer<Plan> {
+    let PreparedDeploy { target, notes, warnings, secrets, kept } =
         prepare(&server, &caller, &request, Purpose::Plan).await?;
+    request.keep.extend(kept);
     let wanted = intent(&server, &caller, request, target, secrets);
     apply::check(&server, &caller, &wanted)?;
-    let plan =
-        mill_views::plan::plan(&server.cluster(), &server.down(), &wanted.target, &wanted.kept, &notes);
+    let cluster = server.cluster();
+    let steps = cluster.preview(&wanted.target, wanted.kind, &wanted.kept);
+    let plan = mill_views::plan::plan(&cluster, &server.down(), &wanted.target, &steps, &notes);
     Ok(Plan { warnings, ..plan })
 }
 
-async fn deploy<B: Backend>(Call { server, caller, .. }: Call<B>, request: DeployRequest) -> Answer<Deploy> {
+async fn deploy<B: Backend>(
+    Call { server, caller, .. }: Call<B>,
+    mut request: DeployRequest,
+) -> Answer<Deploy> {
     if request.watch.is_some_and(|time| time > DURATION_MAX) {
         return Err(ApiError::new(Code::BadRequest, "the watch is too long").because(format!(
             "a deploy is watched for at most {}",
             humantime::format_duration(DURATION_MAX)
         )));
     }
-    let PreparedDeploy { mut target, notes, mut warnings, secrets } =
+    let PreparedDeploy { mut target, notes, mut warnings, secrets, kept } =
         prepare(&server, &caller, &request, Purpose::Deploy).await?;
     if request.unpublished {
         for service in &mut target.services {
@@ -62,6 +67,7 @@ async fn deploy<B: Backend>(Call { server, caller, .. }: Call<B>, request: Deplo
         }
     }
     warnings.extend(about_services(notes));
+    request.keep.extend(kept);
     let wanted = intent(&server, &caller, request, target, secrets);
     let deploy = begin(&server, caller, wanted).await?;
     Ok(Deploy { warnings, ..deploy })
@@ -74,10 +80,11 @@ fn intent<B: Backend>(
     target: ProjectSpec,
     secrets: NewSecrets,
 ) -> DeployIntent {
+    let target = Arc::new(target);
     DeployIntent {
-        kind: DeployKind::Deploy,
+        kind: run_actions::kind(&server.cluster(), &target, &request),
         origin: origin::of(server, &caller.grant, &target, &request),
-        target: Arc::new(target),
+        target,
         replace: request.replace,
         watch: request.watch,
         grace: request.grace,
@@ -148,6 +155,8 @@ struct PreparedDeploy {
     /// Warnings about the config file.
     warnings: Vec<Warning>,
     secrets: NewSecrets,
+    /// The services and tasks of the file that keep their deployed config.
+    kept: BTreeSet<WorkloadName>,
 }
 
 async fn prepare<B: Backend>(
@@ -194,9 +203,9 @@ async fn prepare<B: Backend>(
     note_tasks_of_earlier_levels(&cluster, &parsed.spec, &mut notes);
     pin_secrets(&mut parsed, request, &secrets.index(&cluster))?;
     if purpose == Purpose::Run {
-        return Ok(PreparedDeploy { target: parsed.spec, notes, warnings, secrets });
+        return Ok(PreparedDeploy { target: parsed.spec, notes, warnings, secrets, kept: BTreeSet::new() });
     }
-    set_generations(&mut parsed.spec, request, &cluster);
+    run_actions::set_generations(&mut parsed.spec, request, &cluster);
     anonymous_volumes::check_unsaved_data(server, &cluster, &parsed).await?;
     let added = anonymous_volumes::add_from_images(server, &cluster, &mut parsed).await;
     added.map_err(|unread| bad_config(request, &parsed.images_without_digest(&unread).into()))?;
@@ -212,14 +221,14 @@ async fn prepare<B: Backend>(
     note_risks(server, &cluster, &target, &mut notes).await;
     // Asking the registries took time.
     let cluster = server.cluster();
-    add_kept(&mut target, request, &cluster)?;
+    let kept = run_actions::add_kept(&mut target, request, &cluster)?;
     routes::check_forward_auth(&cluster, &target)?;
     origin::check_client(&cluster, &target, request)?;
     warnings.extend(exposure::removed_protections(&cluster, &target));
     for (name, warnings) in mill_views::data_risks::of(&cluster, &target) {
         notes.entry(name).or_default().extend(warnings);
     }
-    Ok(PreparedDeploy { target, notes, warnings, secrets })
+    Ok(PreparedDeploy { target, notes, warnings, secrets, kept })
 }
 
 async fn note_risks<B: Backend>(
@@ -272,52 +281,6 @@ pub(super) fn read(
     let warnings = parsed.check_cluster(&facts).map_err(wrong)?;
     parsed.warnings.extend(warnings);
     Ok((parsed, secrets))
-}
-
-/// Keeps each container's generation, and raises it for those that are to be recreated.
-fn set_generations(target: &mut ProjectSpec, request: &DeployRequest, cluster: &Cluster) {
-    let open = cluster.waiting_deploys(&target.name).last().or(cluster.active_deploy(&target.name));
-    let last = open.map(|deploy| deploy.target.as_ref().clone());
-    let Some(last) = last.or_else(|| Some(cluster.projects.get(&target.name)?.spec())) else { return };
-    for (name, container) in containers_mut(target) {
-        let Some((_, old, _)) = last.workloads().find(|(own, ..)| *own == name) else { continue };
-        container.options.generation =
-            old.options.generation.wrapping_add(request.recreate.contains(name).into());
-    }
-}
-
-/// Adds the services and tasks that are to stay, as the project's last deploy wants them.
-fn add_kept(target: &mut ProjectSpec, request: &DeployRequest, cluster: &Cluster) -> Result<(), ApiError> {
-    if request.keep.is_empty() {
-        return Ok(());
-    }
-    let open = cluster
-        .waiting_deploys(&target.name)
-        .last()
-        .or(cluster.active_deploy(&target.name))
-        .filter(|_| !request.replace);
-    let last = open
-        .map(|deploy| deploy.target.as_ref().clone())
-        .or_else(|| Some(cluster.projects.get(&target.name)?.spec()));
-    let own = target.services.iter().map(|spec| &spec.name).chain(target.tasks.iter().map(|spec| &spec.name));
-    if let Some(name) = own.into_iter().find(|name| request.keep.contains(*name)) {
-        return Err(ApiError::new(Code::BadRequest, format!("`{name}` is both deployed and kept"))
-            .hint("leave it out of the file, or of `keep`"));
-    }
-    let Some(last) = last else { return Ok(()) };
-    target.services.extend(last.services.into_iter().filter(|spec| request.keep.contains(&spec.name)));
-    target.tasks.extend(last.tasks.into_iter().filter(|spec| request.keep.contains(&spec.name)));
-    // A service that is kept may depend on one that was removed.
-    let mut checked = target.clone();
-    let exists = |name: &WorkloadName| target.workloads().any(|(own, ..)| own == name);
-    checked.services.iter_mut().for_each(|spec| spec.depends_on.retain(exists));
-    checked.tasks.iter_mut().for_each(|spec| spec.depends_on.retain(exists));
-    mill_config::validate(&checked).map(drop).map_err(|complaints| {
-        let first = complaints.list.first().map(|complaint| complaint.message.clone()).unwrap_or_default();
-        ApiError::new(Code::Conflict, "these services don't go with those that stay as they are")
-            .because(first)
-            .hint("deploy all of the project")
-    })
 }
 
 /// Warns of tasks that have only run when a user asked, and will now run at deploys.

@@ -1,0 +1,118 @@
+//! Applies the options by which a deploy starts, stops or keeps existing containers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use mill_api::deploys::DeployRequest;
+use mill_api::{ApiError, Code};
+use mill_fsm::{Change, Cluster, DeployKind, Outcome};
+use mill_model::{ProjectSpec, RunAction, ServiceSpec, WorkloadName};
+
+use super::images::containers_mut;
+
+/// Returns the kind of a request's deploy. One that only starts containers is no release, so that a script which repeats
+/// `compose up` doesn't push the targets of rollbacks out of the history.
+pub(super) fn kind(cluster: &Cluster, target: &Arc<ProjectSpec>, request: &DeployRequest) -> DeployKind {
+    let actions: BTreeMap<WorkloadName, RunAction> = target
+        .workloads()
+        .filter_map(|(name, ..)| Some((name.clone(), *request.actions.get(name)?)))
+        .collect();
+    if actions.is_empty() {
+        return DeployKind::Deploy;
+    }
+
+    let only_starts = actions.values().all(|action| *action == RunAction::Start)
+        && is_released(cluster, target)
+        && mill_views::plan::is_unchanged(cluster, target, &DeployKind::Deploy, &request.keep);
+    let up = DeployKind::Up { actions };
+    if !only_starts {
+        return up;
+    }
+
+    let steps = cluster.preview(target, up, &request.keep).into_iter();
+    let services: BTreeSet<_> =
+        steps.filter(|step| step.change != Change::Nothing).map(|step| step.name).collect();
+    if services.is_empty() {
+        DeployKind::Deploy
+    } else {
+        DeployKind::RunState { action: RunAction::Start, services }
+    }
+}
+
+/// Keeps each container's generation, and raises it for those that are to be recreated.
+pub(super) fn set_generations(target: &mut ProjectSpec, request: &DeployRequest, cluster: &Cluster) {
+    let open = cluster.waiting_deploys(&target.name).last().or(cluster.active_deploy(&target.name));
+    let last = open.map(|deploy| deploy.target.as_ref().clone());
+    let Some(last) = last.or_else(|| Some(cluster.projects.get(&target.name)?.spec())) else { return };
+    for (name, container) in containers_mut(target) {
+        let Some((_, old, _)) = last.workloads().find(|(own, ..)| *own == name) else { continue };
+        container.options.generation =
+            old.options.generation.wrapping_add(request.recreate.contains(name).into());
+    }
+}
+
+/// Adds the services and tasks that are to stay, as the project's last deploy wants them. Returns those of the file that stay.
+pub(super) fn add_kept(
+    target: &mut ProjectSpec,
+    request: &DeployRequest,
+    cluster: &Cluster,
+) -> Result<BTreeSet<WorkloadName>, ApiError> {
+    let kept = if request.no_recreate { keep_existing(cluster, target) } else { BTreeSet::new() };
+    if request.keep.is_empty() && kept.is_empty() {
+        return Ok(kept);
+    }
+
+    let open = cluster
+        .waiting_deploys(&target.name)
+        .last()
+        .or(cluster.active_deploy(&target.name))
+        .filter(|_| !request.replace);
+    let last = open
+        .map(|deploy| deploy.target.as_ref().clone())
+        .or_else(|| Some(cluster.projects.get(&target.name)?.spec()));
+    let own = target.services.iter().map(|spec| &spec.name).chain(target.tasks.iter().map(|spec| &spec.name));
+    if let Some(name) = own.into_iter().find(|name| request.keep.contains(*name)) {
+        return Err(ApiError::new(Code::BadRequest, format!("`{name}` is both deployed and kept"))
+            .hint("leave it out of the file, or of `keep`"));
+    }
+    let Some(last) = last else { return Ok(kept) };
+    target.services.extend(last.services.into_iter().filter(|spec| request.keep.contains(&spec.name)));
+    target.tasks.extend(last.tasks.into_iter().filter(|spec| request.keep.contains(&spec.name)));
+    // A service that is kept may depend on one that was removed.
+    let mut checked = target.clone();
+    let exists = |name: &WorkloadName| target.workloads().any(|(own, ..)| own == name);
+    checked.services.iter_mut().for_each(|spec| spec.depends_on.retain(exists));
+    checked.tasks.iter_mut().for_each(|spec| spec.depends_on.retain(exists));
+    mill_config::validate(&checked).map(|_| kept).map_err(|complaints| {
+        let first = complaints.list.first().map(|complaint| complaint.message.clone()).unwrap_or_default();
+        ApiError::new(Code::Conflict, "these services don't go with those that stay as they are")
+            .because(first)
+            .hint("deploy all of the project")
+    })
+}
+
+/// Gives the services and tasks that exist their deployed config, except for the number of replicas. Returns their names.
+fn keep_existing(cluster: &Cluster, target: &mut ProjectSpec) -> BTreeSet<WorkloadName> {
+    let mut kept = BTreeSet::new();
+    let Some(project) = cluster.projects.get(&target.name) else { return kept };
+    for spec in &mut target.services {
+        if let Some(known) = project.services.get(&spec.name) {
+            *spec = ServiceSpec { replicas: spec.replicas, ..known.spec.as_ref().clone() };
+            kept.insert(spec.name.clone());
+        }
+    }
+    for spec in &mut target.tasks {
+        if let Some(known) = project.tasks.get(&spec.name) {
+            spec.clone_from(&known.spec);
+            kept.insert(spec.name.clone());
+        }
+    }
+    kept
+}
+
+fn is_released(cluster: &Cluster, target: &ProjectSpec) -> bool {
+    let Some(project) = cluster.projects.get(&target.name) else { return false };
+    let release =
+        project.history.iter().rfind(|past| past.outcome == Outcome::Succeeded && past.is_release());
+    release.is_some_and(|past| project.is(&past.target))
+}
