@@ -37,8 +37,15 @@ pub(crate) struct Workload {
     pub(crate) kind: Kind,
     pub(crate) place: Vec<Spanned<Place>>,
     pub(crate) depends_on: Vec<Spanned<WorkloadName>>,
-    /// Those of `depends_on` that only need to have started.
+    pub(crate) conditions: DependencyConditions,
+}
+
+/// The dependencies that have `until="started"`, `required=#false` or `restart=#true`.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct DependencyConditions {
     pub(crate) awaits_start: Vec<WorkloadName>,
+    pub(crate) optional_dependencies: Vec<WorkloadName>,
+    pub(crate) restarts_with: Vec<WorkloadName>,
 }
 
 #[derive(Debug, Clone)]

@@ -40,7 +40,9 @@ pub(crate) fn project(project: &Project) -> Result<ProjectSpec, ErrorGuaranteed>
                     .collect(),
                 backups: workload.container.backups().map(|backup| backup.value.clone()).collect(),
                 depends_on: values(&workload.depends_on),
-                awaits_start: workload.awaits_start.clone(),
+                awaits_start: workload.conditions.awaits_start.clone(),
+                optional_dependencies: workload.conditions.optional_dependencies.clone(),
+                restarts_with: workload.conditions.restarts_with.clone(),
                 place,
             }),
             Kind::Task(task) => tasks.push(TaskSpec {
@@ -52,7 +54,8 @@ pub(crate) fn project(project: &Project) -> Result<ProjectSpec, ErrorGuaranteed>
                 overlap: task.overlap,
                 on_deploy: Some(task.on_deploy),
                 depends_on: values(&workload.depends_on),
-                awaits_start: workload.awaits_start.clone(),
+                awaits_start: workload.conditions.awaits_start.clone(),
+                optional_dependencies: workload.conditions.optional_dependencies.clone(),
                 place,
             }),
         }

@@ -208,7 +208,12 @@ impl Page {
         self.mounts(container, &service.backups, &service.standbys);
         self.stop(container);
         self.update(service);
-        self.depends_on(&service.depends_on, &service.awaits_start);
+        self.depends_on(
+            &service.depends_on,
+            &service.awaits_start,
+            &service.optional_dependencies,
+            &service.restarts_with,
+        );
         self.places(&service.place);
         self.options(container, &service.backups);
         self.text.push_str("}\n");
@@ -228,7 +233,7 @@ impl Page {
             "on-deploy",
             unless_default(on_deploy, &task.schedule.is_none(), |flag| format!("#{flag}")),
         );
-        self.depends_on(&task.depends_on, &task.awaits_start);
+        self.depends_on(&task.depends_on, &task.awaits_start, &task.optional_dependencies, &[]);
         self.mounts(&task.container, &[], &[]);
         self.places(&task.place);
         self.options(&task.container, &[]);
@@ -245,14 +250,26 @@ impl Page {
         }
     }
 
-    fn depends_on(&mut self, names: &[WorkloadName], awaits_start: &[WorkloadName]) {
-        for run in names.chunk_by(|one, next| awaits_start.contains(one) == awaits_start.contains(next)) {
-            let is_start = run.iter().any(|name| awaits_start.contains(name));
-            let run: Vec<String> = run.iter().map(ToString::to_string).collect();
+    fn depends_on(
+        &mut self,
+        names: &[WorkloadName],
+        awaits_start: &[WorkloadName],
+        optional: &[WorkloadName],
+        restarts_with: &[WorkloadName],
+    ) {
+        let conditions = |name: &WorkloadName| {
+            [
+                awaits_start.contains(name).then(|| "until=\"started\"".to_owned()),
+                optional.contains(name).then(|| "required=#false".to_owned()),
+                flag("restart", restarts_with.contains(name)),
+            ]
+        };
+        for run in names.chunk_by(|one, next| conditions(one) == conditions(next)) {
+            let written: Vec<String> = run.iter().map(ToString::to_string).collect();
             self.properties(
                 "depends-on",
-                Some(texts(&run)),
-                [is_start.then(|| "until=\"started\"".to_owned())],
+                Some(texts(&written)),
+                run.first().map(conditions).unwrap_or_default(),
             );
         }
     }

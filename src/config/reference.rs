@@ -184,7 +184,11 @@ const DEPENDS_ON: Field = field(
     "depends-on \"db\" \"migrate\"",
 )
 .repeats()
-.with(&[field("until", "\"healthy\" or \"started\"", "With `started`, wait only until these services have started. An update of a healthy service still waits until their updates are complete.", "until=\"started\"").default("healthy")]);
+.with(&[
+    field("until", "\"healthy\" or \"started\"", "With `started`, wait only until these services have started. An update of a healthy service still waits until their updates are complete.", "until=\"started\"").default("healthy"),
+    field("required", FLAG, "With `#false`, start even if these tasks fail, or these services are left running but unhealthy.", "required=#false").default("`#true`"),
+    field("restart", FLAG, "Restart the service in each deploy that changes the containers of these dependencies. It has no effect on a task.", "restart=#true").default("`#false`"),
+]);
 const IMAGE: Field = field(
     "image",
     "an image reference",

@@ -314,6 +314,8 @@ fn service() -> impl Strategy<Value = ServiceSpec> {
                 },
                 depends_on: vec![],
                 awaits_start: vec![],
+                optional_dependencies: vec![],
+                restarts_with: vec![],
                 place,
                 container,
                 aliases: vec![],
@@ -344,6 +346,7 @@ fn task() -> impl Strategy<Value = TaskSpec> {
                 on_deploy,
                 depends_on: vec![],
                 awaits_start: vec![],
+                optional_dependencies: vec![],
                 place,
             }
         },

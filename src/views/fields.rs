@@ -113,6 +113,8 @@ fn service(spec: &ServiceSpec) -> Fields {
     fields.maybe("update promote-after", promote_after.map(time));
     fields.list("depends-on", spec.depends_on.iter().map(ToString::to_string));
     fields.list("depends-on until started", spec.awaits_start.iter().map(ToString::to_string));
+    fields.list("depends-on not required", spec.optional_dependencies.iter().map(ToString::to_string));
+    fields.list("depends-on with restart", spec.restarts_with.iter().map(ToString::to_string));
     places(&mut fields, &spec.place);
     fields
 }
@@ -126,6 +128,7 @@ fn task(spec: &TaskSpec) -> Fields {
     fields.maybe("on-deploy", spec.on_deploy.map(|flag| flag.to_string()));
     fields.list("depends-on", spec.depends_on.iter().map(ToString::to_string));
     fields.list("depends-on until started", spec.awaits_start.iter().map(ToString::to_string));
+    fields.list("depends-on not required", spec.optional_dependencies.iter().map(ToString::to_string));
     places(&mut fields, &spec.place);
     fields
 }

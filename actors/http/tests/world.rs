@@ -65,6 +65,8 @@ pub(in crate::http) fn service(name: &str, image: &str, replicas: u32) -> Servic
         update: Update::default(),
         depends_on: vec![],
         awaits_start: vec![],
+        optional_dependencies: vec![],
+        restarts_with: vec![],
         place: vec![],
         aliases: vec![],
         backups: vec![],

@@ -6,7 +6,7 @@ use mill_config::Code;
 use mill_config::authoring::{RawDiagnostic, quote, text};
 use mill_model::spec::Lifecycle;
 
-use super::page::Line;
+use super::page::{Line, TRUE};
 use super::{Converter, Workload, names};
 use crate::Model;
 use crate::model::dependencies;
@@ -96,7 +96,13 @@ impl Converter<'_> {
                 && matches!(node.text_at("condition"), "" | "service_started")
                 && !is_task(self.model, name, other);
             let line = Line::new("depends-on", node.key).text(&names::of(name));
-            workload.add(line.maybe("until", awaits_start.then(|| text("started"))));
+            let mut line = line.maybe("until", awaits_start.then(|| text("started")));
+            if !self.model.deployed.lacks_run_actions {
+                line = line
+                    .maybe("required", (node.text_at("required") == "false").then_some("#false"))
+                    .maybe("restart", node.is_set("restart").then_some(TRUE));
+            }
+            workload.add(line);
         }
     }
 }

@@ -178,7 +178,7 @@ pub(crate) const KEYS: &[Key] = keys! {
     "services.depends_on" {
         "condition" Choice(&["service_started", "service_healthy", "service_completed_successfully"]), Honoured("See [Start order](#start-order).");
         "required" Flag, SAME;
-        "restart" Flag, Warning("a service isn't restarted with its dependency", "restart it with `mill restart`");
+        "restart" Flag, Honoured("See [Start order](#start-order).");
     }
     "services.healthcheck" {
         "test" Test, SAME;

@@ -10,7 +10,7 @@ use super::container::{self, choice};
 use super::fields::{Field, Fields};
 use super::values::{self, texts};
 use super::{head, health, implied_ports, reach, route};
-use crate::draft::{Kind, Service, Update, Workload};
+use crate::draft::{DependencyConditions, Kind, Service, Update, Workload};
 use crate::kdl::{Entry, Value};
 use crate::raw_diagnostic::DiagnosticSink;
 use crate::reference::SERVICE;
@@ -60,7 +60,7 @@ pub(super) fn read(
             .one("update")
             .map_or_else(|| default_update(&fields), |field| update(field, &fields, out)),
     };
-    let (depends_on, awaits_start) = dependencies(&fields, out);
+    let (depends_on, conditions) = dependencies(&fields, out);
     Workload {
         name: head.name,
         span: head.span,
@@ -68,7 +68,7 @@ pub(super) fn read(
         kind: Kind::Service(Box::new(service)),
         place: container::place(&fields, out),
         depends_on,
-        awaits_start,
+        conditions,
     }
 }
 
@@ -123,24 +123,30 @@ fn aliases(fields: &Fields<'_>, out: &mut DiagnosticSink) -> Vec<Spanned<String>
     written.into_iter().filter_map(|text| host::read_alias(&text, out).ok()).collect()
 }
 
-/// Returns all dependencies, and those that only need to have started.
+/// Returns all dependencies, and their conditions.
 pub(super) fn dependencies(
     fields: &Fields<'_>,
     out: &mut DiagnosticSink,
-) -> (Vec<Spanned<WorkloadName>>, Vec<WorkloadName>) {
-    let (mut all, mut awaits_start) = (vec![], vec![]);
+) -> (Vec<Spanned<WorkloadName>>, DependencyConditions) {
+    let mut all = vec![];
+    let mut conditions = DependencyConditions::default();
     for field in fields.all("depends-on") {
         let inner = field.node.map(|node| Fields::of(node, field.known, &fields.owner, out));
         let until = inner.as_ref().and_then(|inner| inner.one("until"));
         let until = until.and_then(|field| choice(field, &[("healthy", false), ("started", true)], out).ok());
         let is_start = until.is_some_and(|until| until.value);
+        let mut flag = |name| Some(values::flag(inner.as_ref()?.one(name)?, out).ok()?.value);
+        let is_optional = flag("required") == Some(false);
+        let restarts = flag("restart") == Some(true);
         for text in texts(&field.without_fields(), out) {
             let Ok(name) = name::read::<WorkloadName>("service or task", &text.value, text.span, out) else {
                 continue;
             };
-            awaits_start.extend(is_start.then(|| name.value.clone()));
+            conditions.awaits_start.extend(is_start.then(|| name.value.clone()));
+            conditions.optional_dependencies.extend(is_optional.then(|| name.value.clone()));
+            conditions.restarts_with.extend(restarts.then(|| name.value.clone()));
             all.push(name);
         }
     }
-    (check::lists::without_duplicates("depends-on", all, out), awaits_start)
+    (check::lists::without_duplicates("depends-on", all, out), conditions)
 }

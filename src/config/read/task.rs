@@ -23,7 +23,7 @@ pub(super) fn read(field: &Field<'_>, out: &mut DiagnosticSink) -> Workload {
     let on_deploy = fields.one("on-deploy").and_then(|field| values::flag(field, out).ok());
     let on_deploy = on_deploy.map_or(schedule.is_none(), |flag| flag.value);
     let timeout = timeout.map_or(defaults::TASK_TIMEOUT, |timeout| timeout.value);
-    let (depends_on, awaits_start) = service::dependencies(&fields, out);
+    let (depends_on, conditions) = service::dependencies(&fields, out);
     Workload {
         name: head.name,
         span: head.span,
@@ -31,7 +31,7 @@ pub(super) fn read(field: &Field<'_>, out: &mut DiagnosticSink) -> Workload {
         kind: Kind::Task(Task { timeout, schedule, time_zone, overlap, on_deploy }),
         place: container::place(&fields, out),
         depends_on,
-        awaits_start,
+        conditions,
     }
 }
 

@@ -246,6 +246,9 @@ impl<'a> DeployContext<'a, '_, '_> {
         let failure = alloc.status.last_end.as_ref().and_then(|end| end.failure.clone());
         match (alloc.status.phase, failure) {
             (Phase::Stopped, None) if alloc.stop.is_none() => self.advance(step, StepState::Done, None),
+            (Phase::Failed, _) if self.deploy.target.may_fail(&step.name) => {
+                self.advance(step, StepState::Done, None);
+            }
             (Phase::Stopped | Phase::Failed, failure) => {
                 // Without a failure, the task was killed on request.
                 let failure = failure.unwrap_or(Failure::Signalled { signal: SIGTERM });

@@ -61,6 +61,7 @@ impl<'a> DeployContext<'a, '_, '_> {
                     self.decision.wake_at(deadline);
                     readiness = Readiness::NotYet;
                 }
+                Dependency::Failed if self.deploy.target.is_optional(&step.name, name) => {}
                 Dependency::Failed => return Readiness::Never(name.clone()),
             }
         }

@@ -24,7 +24,7 @@ impl Cluster {
     pub(super) fn steps_of(&self, deploy: &Deploy, project: &Project) -> OrdMap<WorkloadName, Step> {
         let mut steps: OrdMap<WorkloadName, Step> = OrdMap::new();
         for spec in &deploy.target.services {
-            steps.insert(spec.name.clone(), self.service_step(spec, deploy));
+            steps.insert(spec.name.clone(), self.service_step(spec, deploy, project));
         }
         let gone = project.services.iter().filter(|(name, _)| !steps.contains_key(*name));
         let removals: Vec<Step> = gone.map(|(name, service)| self.removal(name, service)).collect();
@@ -86,7 +86,7 @@ impl Cluster {
         }
     }
 
-    fn service_step(&self, spec: &ServiceSpec, deploy: &Deploy) -> Step {
+    fn service_step(&self, spec: &ServiceSpec, deploy: &Deploy, project: &Project) -> Step {
         let workload = Workload { project: deploy.project.clone(), name: spec.name.clone() };
         let known = deploy.before.get(&spec.name);
         let is_restarted = match deploy.kind.run_action(&spec.name) {
@@ -94,7 +94,8 @@ impl Cluster {
             Some(RunAction::Start) => self.has_exited(&workload),
             Some(RunAction::Stop) | None => false,
         };
-        let restarts = known.map_or(0, |service| service.version.restarts) + u64::from(is_restarted);
+        let restarts = known.map_or(0, |service| service.version.restarts)
+            + u64::from(is_restarted || follows_dependency(spec, deploy, project));
         let replicas = if deploy.leaves_stopped(&spec.name) { 0 } else { spec.replicas };
         let to = Target { version: Version { hash: service_hash(spec), restarts }, replicas };
         let from = known.map(Service::target);
@@ -229,7 +230,10 @@ impl Cluster {
                 let is_pending = deploy.kind.task_action(&step.name) == Some(RunAction::Stop);
                 let task = Task { spec: Arc::new(spec.clone()), hash: to.version.hash, is_pending };
                 project.tasks.insert(step.name.clone(), task);
-                if step.change == Change::Run && deploy.kind.has_new_config() {
+                if step.change == Change::Run
+                    && deploy.kind.has_new_config()
+                    && !deploy.target.may_fail(&step.name)
+                {
                     self.mark_as_cleaned(deploy, &step.name);
                 }
             }
@@ -258,4 +262,18 @@ impl Cluster {
             None => project.services.remove(name),
         };
     }
+}
+
+/// Returns true if a service is restarted because the deploy gives one of its dependencies other containers.
+fn follows_dependency(spec: &ServiceSpec, deploy: &Deploy, project: &Project) -> bool {
+    let is_replaced = |name: &WorkloadName| match deploy.target.service(name) {
+        Some(new) => project.services.get(name).is_some_and(|old| old.version.hash != service_hash(new)),
+        None => deploy.target.tasks.iter().any(|new| {
+            new.name == *name && project.tasks.get(name).is_none_or(|old| old.hash != task_hash(new))
+        }),
+    };
+    deploy.kind.has_new_config()
+        && project.services.get(&spec.name).is_some_and(|old| !old.is_stopped)
+        && !deploy.kept.contains(&spec.name)
+        && spec.restarts_with.iter().any(is_replaced)
 }

@@ -9,8 +9,8 @@ use mill_model::{ContainerSpec, ProjectSpec, ServiceSpec, TaskSpec};
 use super::{
     ACCESS_RULES, APPLICATIONS, BACKUP_SETS, BUILDERS, CONTAINER_NETWORK, DISK_LIMITS, DOCKER_LIFECYCLE,
     DOCKER_OPTIONS, FORWARD_AUTH, GRANTS, HEALTH_ANSWERS, HOST_OPTIONS, MONITORED_UPDATES, MOUNT_ACCESS,
-    NEW_PRIVILEGES, PREVIEW_PRIORITY, PROXIES, REMOTE_VOLUMES, REPLICA_DATA, ROUTES, SERVICE_ADDRESSES,
-    SHARED_VOLUMES, SHM_SIZES, STANDBYS, TASK_INPUT, TRANSFERS, TRIALS, VOLUMES, highest,
+    NEW_PRIVILEGES, PREVIEW_PRIORITY, PROXIES, REMOTE_VOLUMES, REPLICA_DATA, ROUTES, RUN_ACTIONS,
+    SERVICE_ADDRESSES, SHARED_VOLUMES, SHM_SIZES, STANDBYS, TASK_INPUT, TRANSFERS, TRIALS, VOLUMES, highest,
 };
 use crate::wire::options::further;
 
@@ -18,6 +18,11 @@ pub(super) fn project_level(project: &ProjectSpec) -> u32 {
     let any_container = |needs: fn(&ContainerSpec) -> bool| project.containers().any(needs);
     let any_service = |needs: fn(&ServiceSpec) -> bool| project.services.iter().any(needs);
     highest([
+        (
+            RUN_ACTIONS,
+            any_service(|spec| !spec.optional_dependencies.is_empty() || !spec.restarts_with.is_empty()),
+        ),
+        (RUN_ACTIONS, project.tasks.iter().any(|spec| !spec.optional_dependencies.is_empty())),
         (MONITORED_UPDATES, any_service(|spec| spec.update.monitor.is_some())),
         (
             FORWARD_AUTH,

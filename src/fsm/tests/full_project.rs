@@ -97,17 +97,6 @@ const UPDATE: Update = Update {
 
 /// A project with all that one can have: a field that is added is missed here by the compiler.
 pub(super) fn everything() -> Arc<ProjectSpec> {
-    let probes = [
-        Probe::Http {
-            path: text("/health"),
-            port: port(80),
-            host: Some("shop.example.com".into()),
-            status: "200-299".parse().unwrap(),
-        },
-        Probe::Tcp { port: port(80) },
-        Probe::Exec { command: vec![text("true")] },
-        Probe::Grpc { port: port(80) },
-    ];
     let place = vec![
         Place::Label { label: "disk".into(), is: "ssd".into() },
         Place::Spread { label: "zone".into() },
@@ -146,6 +135,8 @@ pub(super) fn everything() -> Arc<ProjectSpec> {
         update: UPDATE,
         depends_on: vec![name(2)],
         awaits_start: vec![],
+        optional_dependencies: vec![],
+        restarts_with: vec![],
         place: place.clone(),
         per_node: number == 1,
         may_end: number == 2,
@@ -153,7 +144,7 @@ pub(super) fn everything() -> Arc<ProjectSpec> {
         backups: vec![backup()],
         standbys: vec![standby()],
     };
-    let services = probes.into_iter().enumerate().map(service).collect();
+    let services = probes().into_iter().enumerate().map(service).collect();
     let task = TaskSpec {
         name: name(2),
         container: container(),
@@ -164,9 +155,24 @@ pub(super) fn everything() -> Arc<ProjectSpec> {
         on_deploy: Some(true),
         depends_on: vec![name(1)],
         awaits_start: vec![],
+        optional_dependencies: vec![],
         place: place.clone(),
     };
     Arc::new(ProjectSpec { name: "full".parse().unwrap(), services, tasks: vec![task] })
+}
+
+fn probes() -> [Probe; 4] {
+    [
+        Probe::Http {
+            path: text("/health"),
+            port: port(80),
+            host: Some("shop.example.com".into()),
+            status: "200-299".parse().unwrap(),
+        },
+        Probe::Tcp { port: port(80) },
+        Probe::Exec { command: vec![text("true")] },
+        Probe::Grpc { port: port(80) },
+    ]
 }
 
 fn route_rules() -> RouteRules {

@@ -16,6 +16,8 @@ pub fn service_hash(spec: &ServiceSpec) -> SpecHash {
         update: None,
         depends_on: vec![],
         awaits_start: vec![],
+        optional_dependencies: vec![],
+        restarts_with: vec![],
         routes: vec![],
         listen: vec![],
         allow: vec![],
@@ -29,7 +31,11 @@ pub fn service_hash(spec: &ServiceSpec) -> SpecHash {
 
 /// Hash of a task.
 pub fn task_hash(spec: &TaskSpec) -> SpecHash {
-    let spec = TaskSpec { container: without_directory_names(&spec.container), ..spec.clone() };
+    let spec = TaskSpec {
+        container: without_directory_names(&spec.container),
+        optional_dependencies: vec![],
+        ..spec.clone()
+    };
     digest("task", &spec.wire().encode_to_vec())
 }
 

@@ -56,6 +56,8 @@ impl Wire for ServiceSpec {
             update: Some(self.update.wire()),
             depends_on: self.depends_on.iter().map(ToString::to_string).collect(),
             awaits_start: self.awaits_start.iter().map(ToString::to_string).collect(),
+            optional_dependencies: self.optional_dependencies.iter().map(ToString::to_string).collect(),
+            restarts_with: self.restarts_with.iter().map(ToString::to_string).collect(),
             place: self.place.iter().map(Wire::wire).collect(),
         }
     }
@@ -78,6 +80,8 @@ pub(super) fn service(message: pb::ServiceSpec) -> Result<ServiceSpec, Malformed
         update: update(&required(message.update, "update")?)?,
         depends_on: texts(&message.depends_on, "depends_on")?,
         awaits_start: texts(&message.awaits_start, "awaits_start")?,
+        optional_dependencies: texts(&message.optional_dependencies, "optional_dependencies")?,
+        restarts_with: texts(&message.restarts_with, "restarts_with")?,
         place: each(message.place, place)?,
     })
 }
@@ -101,6 +105,7 @@ impl Wire for TaskSpec {
             on_deploy: self.on_deploy,
             depends_on: self.depends_on.iter().map(ToString::to_string).collect(),
             awaits_start: self.awaits_start.iter().map(ToString::to_string).collect(),
+            optional_dependencies: self.optional_dependencies.iter().map(ToString::to_string).collect(),
             place: self.place.iter().map(Wire::wire).collect(),
         }
     }
@@ -121,6 +126,7 @@ pub(super) fn task(message: pb::TaskSpec) -> Result<TaskSpec, Malformed> {
         on_deploy: message.on_deploy,
         depends_on: texts(&message.depends_on, "depends_on")?,
         awaits_start: texts(&message.awaits_start, "awaits_start")?,
+        optional_dependencies: texts(&message.optional_dependencies, "optional_dependencies")?,
         place: each(message.place, place)?,
     })
 }

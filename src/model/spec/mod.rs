@@ -91,6 +91,12 @@ pub struct ServiceSpec {
     /// Those of `depends_on` that only need to have started.
     #[serde(default, skip_serializing_if = "is_default")]
     pub awaits_start: Vec<WorkloadName>,
+    /// Those of `depends_on` whose failure doesn't keep it from starting.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub optional_dependencies: Vec<WorkloadName>,
+    /// Those of `depends_on` whose replacement restarts it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub restarts_with: Vec<WorkloadName>,
     /// Constraints and preferences for the nodes to run on.
     pub place: Vec<Place>,
 }
@@ -122,6 +128,9 @@ pub struct TaskSpec {
     /// Those of `depends_on` that only need to have started.
     #[serde(default, skip_serializing_if = "is_default")]
     pub awaits_start: Vec<WorkloadName>,
+    /// Those of `depends_on` whose failure doesn't keep it from starting.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub optional_dependencies: Vec<WorkloadName>,
     /// Constraints and preferences for the nodes to run on.
     pub place: Vec<Place>,
 }
@@ -252,6 +261,21 @@ impl ProjectSpec {
         names.is_some_and(|names| names.contains(dependency))
     }
 
+    /// Returns true if a workload starts even though this dependency has failed.
+    pub fn is_optional(&self, name: &WorkloadName, dependency: &WorkloadName) -> bool {
+        let task =
+            || self.tasks.iter().find(|task| task.name == *name).map(|task| &task.optional_dependencies);
+        let names = self.service(name).map(|service| &service.optional_dependencies).or_else(task);
+        names.is_some_and(|names| names.contains(dependency))
+    }
+
+    /// Returns true if a workload has dependents, and all of them can do without it.
+    pub fn may_fail(&self, name: &WorkloadName) -> bool {
+        let mut dependents =
+            self.workloads().filter(|(other, ..)| self.depends_on(other).contains(name)).peekable();
+        dependents.peek().is_some() && dependents.all(|(other, ..)| self.is_optional(other, name))
+    }
+
     /// Returns true if a workload can't start without `other`: it is that, or has it among its direct or indirect dependencies. A
     /// sidecar depends on its owner, and an owner starts together with its sidecars.
     pub fn needs(&self, name: &WorkloadName, other: &WorkloadName) -> bool {
@@ -315,6 +339,8 @@ impl ServiceSpec {
             update: Update::default(),
             depends_on: vec![],
             awaits_start: vec![],
+            optional_dependencies: vec![],
+            restarts_with: vec![],
             place: vec![],
             aliases: vec![],
             backups: vec![],
@@ -337,6 +363,7 @@ impl TaskSpec {
             place: vec![],
             depends_on: vec![],
             awaits_start: vec![],
+            optional_dependencies: vec![],
             on_deploy: None,
             overlap: Overlap::default(),
             time_zone: None,

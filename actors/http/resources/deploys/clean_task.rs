@@ -25,9 +25,12 @@ pub(super) fn check(cluster: &Cluster, wanted: &DeployIntent) -> Result<(), ApiE
         let Some(task) = volume.clean_task.as_ref().filter(|_| !volume.is_deleted) else { continue };
         let steps = cluster.preview(target, wanted.kind.clone(), &wanted.kept);
         let runs = wanted.kind.has_new_config()
+            && !target.may_fail(task)
             && steps.iter().any(|step| step.name == *task && step.change == Change::Run);
         let mut public = target.services.iter().filter(|service| service.is_public());
-        if let Some(early) = public.find(|service| !runs || !service.depends_on.contains(task)) {
+        if let Some(early) = public.find(|service| {
+            !runs || !service.depends_on.contains(task) || target.is_optional(&service.name, task)
+        }) {
             return Err(ApiError::new(
                 Code::Conflict,
                 format!("`{}` would serve data that isn't cleaned", early.name),
