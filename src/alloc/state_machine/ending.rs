@@ -22,6 +22,10 @@ pub(super) const OF_THE_LIVING: [TimerKind; 7] = [
 /// 128 + SIGKILL: the exit code of a program that was killed.
 const KILLED: u8 = 137;
 
+/// Docker resets its restart delay to the second time when a container has run for the first.
+const DOCKER_STABLE_UPTIME: Duration = Duration::from_secs(10);
+const DOCKER_RESTART_DELAY: Duration = Duration::from_millis(100);
+
 impl AllocStateMachine {
     pub(super) fn stop(&mut self) {
         if self.record.last_phase.is_some() || self.phase().is_terminal() {
@@ -137,10 +141,13 @@ impl AllocStateMachine {
         self.checks = super::Checks::default();
         self.close_ports();
         self.record.signalled = false;
-        self.record.started_at = None;
+        let uptime = self.record.started_at.take().map(|started| at.since(started)).unwrap_or_default();
         self.record.deadline = None;
         let (failed, rebooted) = (failure.is_some(), failure == Some(Failure::NodeDown));
         let earlier = self.record.status.failures;
+        let restarts_at_once = self.record.assignment.container.follows_docker()
+            && uptime >= DOCKER_STABLE_UPTIME
+            && failure.as_ref().is_some_and(Failure::is_crash);
         let is_last = failure.as_ref().is_some_and(|it| self.record.assignment.is_last_failure(it, earlier));
         // It may have ended by itself at the last moment.
         let overdue = std::mem::take(&mut self.record.overdue) && code == Some(KILLED);
@@ -156,6 +163,14 @@ impl AllocStateMachine {
             _ if !failed || is_last => {
                 self.forgive();
                 self.set_phase(Phase::Completed);
+            }
+            _ if restarts_at_once => {
+                // A worker that exits after each batch isn't failing more and more.
+                if code == Some(0) {
+                    self.forgive();
+                }
+                self.wait(at);
+                self.set_timer(TimerKind::Backoff, DOCKER_RESTART_DELAY);
             }
             _ => self.wait(at),
         }

@@ -101,6 +101,22 @@ fn slow_first_start_is_marked_unhealthy_and_recovers_with_the_lifecycle_of_docke
 }
 
 #[test]
+fn docker_lifecycle_restarts_at_once_after_ten_seconds() {
+    for (code, seconds, delays, failures) in
+        [(0, 11, [100; 3], 1), (1, 11, [100; 3], 3), (0, 9, [1000, 5000, 30_000], 3)]
+    {
+        let mut story = running_with(plain(), |options| options.lifecycle = Lifecycle::Docker);
+        for (next, delay) in (2..).zip(delays) {
+            story.now = story.now.after(Duration::from_secs(seconds));
+            story.exit(code);
+            assert_eq!(story.fire(TimerKind::Backoff).as_millis(), delay);
+            story = story.run(next);
+        }
+        assert_eq!(story.life.status().failures, failures);
+    }
+}
+
+#[test]
 fn replica_stays_stopped_after_its_last_restart() {
     let mut story = running_with(plain(), |options| options.max_restarts = Some(1));
     story.exit(3);
