@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use mill_model::ports::MappedPort;
+use mill_model::spec::OneOff;
 use mill_model::{
     AllocId, DeployId, Ended, Failure, Incarnation, NodeName, Phase, ProjectName, SpecHash, Timestamp,
 };
@@ -87,6 +88,9 @@ pub struct Alloc {
     /// fetch it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pulling: Option<Pulling>,
+    /// Present for a container of `compose run`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub one_off: Option<OneOff>,
 }
 
 /// Kind of a workload: services run for ever, tasks run to their end.

@@ -90,6 +90,8 @@ pub enum ExecAsk {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         workdir: Option<String>,
     },
+    /// Let the program run on without this client, and discard its output. The answer is `ended` with the code 0.
+    Detach,
     /// So much more of the output was read.
     Read {
         /// Bytes, of both streams.

@@ -39,6 +39,9 @@ pub const GET: Endpoint<String, (), Task> =
 pub const KILL: Endpoint<String, (), Task> =
     Endpoint::post("/v1/tasks/{task}/kill", "Stop a task: stop signal, grace period, SIGKILL")
         .refusals(&[Code::Ambiguous]);
+pub const FORGET: Endpoint<String, (), Task> =
+    Endpoint::post("/v1/tasks/{task}/forget", "Remove an ended one-off container from the lists")
+        .refusals(&[Code::Ambiguous]);
 pub const SIGNAL: Endpoint<String, SignalRequest, Task> =
     Endpoint::post("/v1/tasks/{task}/signal", "Send a signal to a task")
         .effect(Effect::Write)
@@ -56,7 +59,7 @@ pub const INPUT: Endpoint<String, (), Messages<ExecAsk, ExecTold>> = Endpoint::g
 );
 
 pub(crate) const ROUTES: &[Route] =
-    &[LIST.route, SPAWN.route, RUN.route, GET.route, KILL.route, SIGNAL.route, INPUT.route];
+    &[LIST.route, SPAWN.route, RUN.route, GET.route, KILL.route, FORGET.route, SIGNAL.route, INPUT.route];
 
 impl Api {
     pub async fn tasks(&self, query: &TaskQuery) -> Result<Vec<Task>, ClientError> {
@@ -160,6 +163,9 @@ pub struct RunRequest {
     pub config: DeployRequest,
     /// The service or task in it.
     pub service: WorkloadName,
+    /// List the container among those of its project after its exit, until it is forgotten.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub kept: bool,
     /// Name of the task. By default the service's with `-run`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<WorkloadName>,

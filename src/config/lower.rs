@@ -55,6 +55,7 @@ pub(crate) fn project(project: &Project) -> Result<ProjectSpec, ErrorGuaranteed>
                 on_deploy: Some(task.on_deploy),
                 depends_on: values(&workload.depends_on),
                 awaits_start: workload.conditions.awaits_start.clone(),
+                one_off: None,
                 optional_dependencies: workload.conditions.optional_dependencies.clone(),
                 place,
             }),

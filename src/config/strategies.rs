@@ -346,6 +346,7 @@ fn task() -> impl Strategy<Value = TaskSpec> {
                 on_deploy,
                 depends_on: vec![],
                 awaits_start: vec![],
+                one_off: None,
                 optional_dependencies: vec![],
                 place,
             }

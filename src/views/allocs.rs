@@ -3,6 +3,7 @@
 use mill_api::allocs::{Alloc, AllocQuery, WorkloadKind};
 use mill_control::leader::desired_target;
 use mill_control::services::{endpoints, unmapped_address};
+use mill_fsm::Runnable;
 use mill_model::Workload;
 use mill_model::ports::MappedPort;
 
@@ -63,6 +64,10 @@ pub fn alloc(view: &View<'_>, alloc: &mill_fsm::Alloc) -> Alloc {
         deploy: alloc.deploy,
         used: view.used(alloc),
         pulling: view.pulling(alloc),
+        one_off: match view.cluster.runnables.get(&alloc.version.hash) {
+            Some(Runnable::Task(spec)) => spec.one_off.clone(),
+            _ => None,
+        },
     }
 }
 

@@ -10,7 +10,7 @@ use mill_config::{AdHocTask, Diagnostics};
 use mill_fsm::{Cluster, Command, CommandOutput, level};
 use mill_model::limits::{DURATION_MAX, NAME_LENGTH_MAX};
 use mill_model::spec::defaults::RESERVATION;
-use mill_model::spec::{Place, VolumeMount};
+use mill_model::spec::{OneOff, Place, VolumeMount};
 use mill_model::{
     AllocId, Ceilings, ContainerSpec, ImageRef, ProjectName, ProjectSpec, ServiceSpec, TaskSpec, Workload,
     WorkloadName,
@@ -34,7 +34,8 @@ pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
         .serve(tasks::SPAWN, spawn)
         .serve(tasks::GET, one)
         .serve(tasks::RUN, run)
-        .serve(tasks::KILL, kill);
+        .serve(tasks::KILL, kill)
+        .serve(tasks::FORGET, forget);
 }
 
 async fn list<B: Backend>(
@@ -70,6 +71,9 @@ async fn run<B: Backend>(Call { server, caller, .. }: Call<B>, request: RunReque
     let mut spec = TaskSpec { timeout: DURATION_MAX, ..one_off(workload, request.name, true) };
     // The client's terminal decides, not the service's `tty`.
     spec.container.options.tty = false;
+    if server.cluster().level >= level::RUN_ACTIONS {
+        spec.one_off = Some(OneOff { service: request.service, kept: request.kept });
+    }
     let input = request.stdin.then_some(request.tty);
     Ok(Task { warnings, ..submit(&server, &caller, config.name, spec, input).await? })
 }
@@ -127,6 +131,28 @@ async fn kill<B: Backend>(Call { server, caller, cluster, .. }: Call<B>, name: S
     };
     let cluster = server.reaches(is_told).await;
     lookup::task(&server.view(&cluster), &id)
+}
+
+async fn forget<B: Backend>(Call { server, caller, cluster, .. }: Call<B>, name: String) -> Answer<Task> {
+    let id = find(&server, &cluster, &name)?;
+    let view = server.view(&cluster);
+    let task = lookup::task(&view, &id)?;
+    caller.may_deploy(&task.workload.project)?;
+
+    // Deploys and schedules would repeat a run that they don't find.
+    let is_one_off = cluster
+        .allocs
+        .get(&id)
+        .is_some_and(|alloc| mill_views::allocs::alloc(&view, alloc).one_off.is_some());
+    if !is_one_off || !task.state.is_over() {
+        return Err(ApiError::new(Code::Conflict, format!("{id} can't be removed"))
+            .because("only a container of `compose run` that has exited can be")
+            .hint(format!("`mill kill {id}` stops a task")));
+    }
+
+    server.propose(&caller, Command::ForgetAllocs(vec![id.clone()])).await?;
+    server.reaches(|cluster: &Arc<Cluster>| !cluster.allocs.contains_key(&id)).await;
+    Ok(task)
 }
 
 /// Returns the error for killing a service or one of its replicas, if that is what the name means.

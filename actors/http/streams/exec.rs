@@ -212,6 +212,7 @@ struct Session {
     unread: usize,
     input: Feed,
     heard: Instant,
+    is_detached: bool,
 }
 
 /// Input for the program to read.
@@ -246,7 +247,7 @@ impl Parts {
         let ExecSession { input, output, errors, hand, ended } = attached;
         let input =
             Feed { hand, input: Some(input), waiting: vec![], taken: 0, is_over: false, has_terminal };
-        let session = Session { socket, unread: 0, input, heard: Instant::now() };
+        let session = Session { socket, unread: 0, input, heard: Instant::now(), is_detached: false };
         Self { session, output, errors, ended }
     }
 
@@ -300,7 +301,23 @@ impl Parts {
             }
         };
         close_with(&mut session.socket, last, timings.log_tail_deadline).await;
+        if session.is_detached && outcome.is_none() {
+            tokio::select! {
+                () = run_detached(session.input, output, errors) => {}
+                _ = ended => {}
+                () = leaving => {}
+            }
+        }
     }
+}
+
+/// Keeps a program alive, and discards its output. It never returns.
+async fn run_detached(mut input: Feed, output: Output, errors: Output) {
+    input.waiting.clear();
+    let discard = async |mut stream: Output| tokio::io::copy(&mut stream, &mut tokio::io::sink()).await;
+    // A stream that fails has ended.
+    let _ = tokio::join!(input.feed(), discard(output), discard(errors));
+    std::future::pending::<()>().await;
 }
 
 fn last_word(outcome: Outcome) -> ExecTold {
@@ -361,6 +378,10 @@ impl Session {
                 Err(_) => return Err(Some(unexpected("there is no such signal"))),
             },
             ExecAsk::CloseInput => self.input.end(),
+            ExecAsk::Detach => {
+                self.is_detached = true;
+                return Err(Some(ExecTold::Ended { code: 0 }));
+            }
         }
         Ok(())
     }

@@ -153,6 +153,7 @@ async fn begin(
     }
     mounts::prepare(ui, &api, &deployment).await?;
     let request = RunRequest {
+        kept: false,
         config: deployment.request.clone(),
         service: service.name.clone(),
         name,

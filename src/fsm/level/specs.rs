@@ -61,6 +61,7 @@ pub(super) fn project_level(project: &ProjectSpec) -> u32 {
 
 pub(super) fn task_level(task: &TaskSpec) -> u32 {
     highest([
+        (RUN_ACTIONS, task.one_off.is_some()),
         (BUILDERS, task.container.options.builder),
         (PREVIEW_PRIORITY, task.container.options.preview),
         (GRANTS, has_sized_anonymous_volume(&task.container)),

@@ -155,6 +155,7 @@ pub(super) fn everything() -> Arc<ProjectSpec> {
         on_deploy: Some(true),
         depends_on: vec![name(1)],
         awaits_start: vec![],
+        one_off: None,
         optional_dependencies: vec![],
         place: place.clone(),
     };

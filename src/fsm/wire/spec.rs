@@ -2,8 +2,8 @@
 
 use mill_model::ports::{Port, Protocol};
 use mill_model::spec::{
-    ContainerOptions, ContainerSpec, EnvVar, HealthCheck, OnFailure, Overlap, Place, Probe, SecretFile, Stop,
-    Update, UpdateOrder, VolumeKind, VolumeMount,
+    ContainerOptions, ContainerSpec, EnvVar, HealthCheck, OnFailure, OneOff, Overlap, Place, Probe,
+    SecretFile, Stop, Update, UpdateOrder, VolumeKind, VolumeMount,
 };
 use mill_model::{
     Bytes, Ceilings, Millicores, Pin, ProjectSpec, Resources, ServiceSpec, StatusCodes, TaskSpec, Template,
@@ -105,6 +105,10 @@ impl Wire for TaskSpec {
             on_deploy: self.on_deploy,
             depends_on: self.depends_on.iter().map(ToString::to_string).collect(),
             awaits_start: self.awaits_start.iter().map(ToString::to_string).collect(),
+            one_off: self
+                .one_off
+                .as_ref()
+                .map(|it| pb::OneOff { service: it.service.to_string(), kept: it.kept }),
             optional_dependencies: self.optional_dependencies.iter().map(ToString::to_string).collect(),
             place: self.place.iter().map(Wire::wire).collect(),
         }
@@ -126,6 +130,7 @@ pub(super) fn task(message: pb::TaskSpec) -> Result<TaskSpec, Malformed> {
         on_deploy: message.on_deploy,
         depends_on: texts(&message.depends_on, "depends_on")?,
         awaits_start: texts(&message.awaits_start, "awaits_start")?,
+        one_off: message.one_off.as_ref().map(one_off).transpose()?,
         optional_dependencies: texts(&message.optional_dependencies, "optional_dependencies")?,
         place: each(message.place, place)?,
     })
@@ -412,4 +417,8 @@ fn place(message: pb::Place) -> Result<Place, Malformed> {
         Kind::Spread(label) => Place::Spread { label },
         Kind::Node(name) => Place::Node { name: text(&name, "node name")? },
     })
+}
+
+fn one_off(message: &pb::OneOff) -> Result<OneOff, Malformed> {
+    Ok(OneOff { service: text(&message.service, "service name")?, kept: message.kept })
 }

@@ -122,6 +122,9 @@ pub struct TaskSpec {
     /// True if it runs at each deploy that changes it. `None`: it was deployed before tasks did.
     #[serde(default, skip_serializing_if = "is_default")]
     pub on_deploy: Option<bool>,
+    /// Present for a container of `compose run`. No config sets this.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub one_off: Option<OneOff>,
     /// Workloads that must be healthy, or have succeeded, before a deploy runs it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub depends_on: Vec<WorkloadName>,
@@ -133,6 +136,15 @@ pub struct TaskSpec {
     pub optional_dependencies: Vec<WorkloadName>,
     /// Constraints and preferences for the nodes to run on.
     pub place: Vec<Place>,
+}
+
+/// The origin of a container that `compose run` has created.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct OneOff {
+    /// The service whose definition it has.
+    pub service: WorkloadName,
+    /// True if it is still listed among the project's containers after its exit.
+    pub kept: bool,
 }
 
 /// Treatment of a scheduled start while the task's last run goes on.
@@ -363,6 +375,7 @@ impl TaskSpec {
             place: vec![],
             depends_on: vec![],
             awaits_start: vec![],
+            one_off: None,
             optional_dependencies: vec![],
             on_deploy: None,
             overlap: Overlap::default(),
