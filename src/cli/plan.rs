@@ -14,7 +14,7 @@ use super::image::{BuildArgs, PendingBuilds};
 use super::ui::{Colour, Terminal, Ui, count, image};
 use crate::escape;
 use crate::invocation::Invocation;
-use crate::project::{choices, links, mounts};
+use crate::project::{changes, choices, links, mounts};
 
 /// Preview a deploy without changing anything
 ///
@@ -44,6 +44,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &PlanArg
     crate::adopt::twin::warn(ui, &api, &deployment).await?;
     links::warn(ui, &api, &deployment).await?;
     mounts::warn_of_undeployed(ui, &deployment)?;
+    changes::warn_of_removed_passwords(ui, &deployment)?;
     let builds = PendingBuilds::find(&api, &mut deployment, &BuildArgs::default()).await?;
     let mut plan = api.plan(&deployment.request).await.map_err(|error| deployment.refused(error))?;
     builds.explain(&mut plan);

@@ -24,6 +24,7 @@ mod model;
 mod normalize;
 mod passwords;
 mod paths;
+mod removed_passwords;
 mod report;
 mod short_forms;
 mod substitute;

@@ -121,7 +121,8 @@ pub(crate) fn head(request: &Request, files: &dyn Files, report: &mut Report) ->
     let directory =
         request.project_directory.as_ref().map_or_else(of_file, |named| paths::absolute(named, here));
     paths.extend(request.overrides.clone());
-    let mut loader = Loader { notes: VariableNotes::new(&request.deployed), ..Loader::new(files, report) };
+    let notes = VariableNotes::new(&request.deployed, &request.present_env_files(&directory, files));
+    let mut loader = Loader { notes, ..Loader::new(files, report) };
     let documents = loader.parse_all(&paths, None)?;
     // A `.env` in the working directory counts too if no file was named, since it may name them.
     let outer = match request.files.is_empty() && request.env_files.is_empty() && *here != directory {

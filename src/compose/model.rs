@@ -35,6 +35,8 @@ pub struct Model {
     pub(crate) production_paths: Vec<PathBuf>,
     pub(crate) production_data: Vec<PathBuf>,
     pub(crate) env_file: LocalVariables,
+    /// The files that the variables were read from.
+    pub(crate) env_paths: Vec<String>,
     pub(crate) report: Report,
 }
 
@@ -55,6 +57,7 @@ impl Model {
     pub(crate) fn new(project: Project, request: &Request, files: &dyn Files, report: Report) -> Self {
         let Project { name, directory, tree, variables, notes, environments, overlay, env_file } = project;
         let mut model = Self {
+            env_paths: request.present_env_files(&directory, files),
             name,
             directory,
             tree,

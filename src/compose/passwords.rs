@@ -19,16 +19,27 @@ pub(crate) struct VariableNotes {
     pub(crate) passwords: BTreeSet<String>,
     /// The variables that earlier deploys stored as secrets.
     stored: BTreeSet<String>,
+    /// Those of them that get no stored value, because the file that had them is read now, or has lost them earlier.
+    pub(crate) without_fallback: BTreeSet<String>,
 }
 
 impl VariableNotes {
-    pub(crate) fn new(deployed: &DeployedProject) -> Self {
-        Self { stored: deployed.secrets.iter().map(ToString::to_string).collect(), ..Self::default() }
+    pub(crate) fn new(deployed: &DeployedProject, env_files: &[String]) -> Self {
+        let record = deployed.origin.as_ref().and_then(|origin| origin.env_file.clone()).unwrap_or_default();
+        let mut without_fallback = record.removed;
+        if record.paths == env_files {
+            without_fallback.extend(record.defined);
+        }
+        Self {
+            without_fallback,
+            stored: deployed.secrets.iter().map(ToString::to_string).collect(),
+            ..Self::default()
+        }
     }
 
     /// The value that an unset variable gets.
     pub(crate) fn fallback(&self, name: &str) -> Option<&'static str> {
-        self.stored.contains(name).then_some(STORED)
+        (self.stored.contains(name) && !self.without_fallback.contains(name)).then_some(STORED)
     }
 
     /// Notes the origin of a variable that a file of variables defines, and returns its value.

@@ -357,6 +357,7 @@ fn issuer_level(issuer: &Issuer) -> u32 {
 
 fn origin_level(origin: &ProjectOrigin) -> u32 {
     highest([
+        (RUN_ACTIONS, origin.env_file.is_some()),
         (CHOICES, origin.choices.is_some()),
         (GRANTS, !origin.reserved_hosts.is_empty()),
         (LINK_TARGETS, origin.link_targets.is_some()),

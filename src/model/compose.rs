@@ -46,9 +46,23 @@ pub struct ProjectOrigin {
     /// The domains of all environments in its files. No preview gets one of them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub reserved_hosts: BTreeSet<String>,
+    /// The passwords that its `.env` had.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub env_file: Option<EnvFileRecord>,
     /// The parts of its files that aren't deployed. A deploy without this field keeps the earlier value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub choices: Option<DeployChoices>,
+}
+
+/// The names of the passwords in `.env`. By them a client tells a removed line from a file that never had it.
+#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct EnvFileRecord {
+    /// The file, or those of `--env-file`, on the client.
+    pub paths: Vec<String>,
+    /// The variables that it defines, and that are stored as secrets.
+    pub defined: BTreeSet<String>,
+    /// The variables whose lines were removed. They stay unset, though their secrets remain for rollbacks.
+    pub removed: BTreeSet<String>,
 }
 
 /// A temporary copy of an environment.

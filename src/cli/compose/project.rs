@@ -127,6 +127,7 @@ impl ComposeFiles {
             keep: project.conversion.kept.clone(),
             origin: Some(ProjectOrigin {
                 domains: project.conversion.domains.clone(),
+                env_file: project.model.env_file_record(&project.conversion),
                 ..project.model.origin()
             }),
             ..DeployRequest::new(text, file, parsed.spec.name.clone())

@@ -95,3 +95,13 @@ fn has_avoidable_downtime(deployment: &Deployment, change: &ServiceDiff) -> bool
                 && !service.container.has_anonymous_volumes()
         })
 }
+
+/// Returns true if there are any.
+pub(crate) fn warn_of_removed_passwords(ui: &mut Ui<'_>, deployment: &Deployment) -> Result<bool, CliError> {
+    let removed: Vec<String> =
+        deployment.compose.iter().flat_map(|project| project.model.removed_passwords()).collect();
+    for name in &removed {
+        ui.say(&format!("warning: {name} was removed from the env file, so this deploy unsets it\n   hint: `mill secret get {}/{name}` still shows its last value", deployment.spec.name))?;
+    }
+    Ok(!removed.is_empty())
+}

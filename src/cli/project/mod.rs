@@ -2,7 +2,7 @@
 //!
 //! The front ends read their options, choose the services and print the summary.
 
-mod changes;
+pub(crate) mod changes;
 pub(crate) mod choices;
 mod data;
 pub(crate) mod down;

@@ -169,7 +169,10 @@ impl Up<'_> {
         links::confirm(ui, api, deployment, self.options.yes).await?;
         links::record(deployment);
         mounts::warn_of_undeployed(ui, deployment)?;
-        if self.asks(ui) && (mounts::may_freeze_code(deployment) || mounts::may_leave_data(deployment)) {
+        let unsets_passwords = changes::warn_of_removed_passwords(ui, deployment)?;
+        if self.asks(ui)
+            && (unsets_passwords || mounts::may_freeze_code(deployment) || mounts::may_leave_data(deployment))
+        {
             ui.confirm("Deploy anyway?", false)?;
         }
         Ok(())

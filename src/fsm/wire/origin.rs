@@ -4,7 +4,7 @@ use std::num::NonZeroU16;
 
 use mill_model::ProjectName;
 use mill_model::choices::DeployChoices;
-use mill_model::compose::{Domain, Preview, ProjectOrigin};
+use mill_model::compose::{Domain, EnvFileRecord, Preview, ProjectOrigin};
 use mill_protos::v1 as pb;
 
 use super::read::{Malformed, duration, millis, required, text, texts, time};
@@ -33,6 +33,11 @@ pub(super) fn to_message((project, origin): (&ProjectName, &ProjectOrigin)) -> p
             kept_volumes: preview.kept_volumes.iter().map(ToString::to_string).collect(),
         }),
         project: project.to_string(),
+        env_file: origin.env_file.clone().map(|it| pb::EnvFileRecord {
+            paths: it.paths,
+            defined: Vec::from_iter(it.defined),
+            removed: Vec::from_iter(it.removed),
+        }),
         choices: origin.choices.as_ref().map(|choices| pb::DeployChoices {
             closed_ports: choices.closed_ports.iter().map(ToString::to_string).collect(),
             open_ports: choices.open_ports.iter().map(ToString::to_string).collect(),
@@ -72,6 +77,11 @@ pub(super) fn read(message: pb::ProjectOrigin) -> Result<(ProjectName, ProjectOr
         images: images.collect::<Result<_, Malformed>>()?,
         preview: message.preview.map(preview).transpose()?,
         name: message.name,
+        env_file: message.env_file.map(|it| EnvFileRecord {
+            paths: it.paths,
+            defined: it.defined.into_iter().collect(),
+            removed: it.removed.into_iter().collect(),
+        }),
         choices: message.choices.as_ref().map(choices).transpose()?,
         reserved_hosts: message.reserved_hosts.into_iter().collect(),
         directory: message.directory,

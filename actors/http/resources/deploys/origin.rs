@@ -2,7 +2,7 @@
 
 use mill_api::deploys::DeployRequest;
 use mill_api::{ApiError, Code};
-use mill_fsm::level::{CHOICES, GRANTS, LINK_TARGETS, ORIGINS, OWNERSHIP, PREVIEWS};
+use mill_fsm::level::{CHOICES, GRANTS, LINK_TARGETS, ORIGINS, OWNERSHIP, PREVIEWS, RUN_ACTIONS};
 use mill_fsm::{Cluster, Command};
 use mill_model::choices::DeployChoices;
 use mill_model::compose::{Preview, ProjectOrigin};
@@ -141,6 +141,9 @@ pub(super) fn of<B: Backend>(
         choices(&cluster, project, request).filter(|choices| cluster.level >= CHOICES && !choices.is_empty());
     if cluster.level < GRANTS {
         origin.reserved_hosts.clear();
+    }
+    if cluster.level < RUN_ACTIONS {
+        origin.env_file = None;
     }
     if cluster.level < LINK_TARGETS {
         origin.link_targets = None;

@@ -77,6 +77,11 @@ pub(super) fn passes_data_on(author: &mut Author) {
 
 fn records_a_preview(author: &mut Author, project: ProjectName) {
     let origin = ProjectOrigin {
+        env_file: Some(mill_model::compose::EnvFileRecord {
+            paths: vec!["/srv/.env".to_owned()],
+            defined: ["KEY".to_owned()].into(),
+            removed: ["TOKEN".to_owned()].into(),
+        }),
         choices: Some(DeployChoices {
             closed_ports: ["db:5432".parse().unwrap()].into(),
             open_ports: ["web:80".parse().unwrap()].into(),
