@@ -75,6 +75,6 @@ fn identity(list: &str, item: &Node) -> Option<String> {
         }
         "volumes" | "devices" | "secrets" | "configs" => first_of(&["target", "source"]),
         "env_file" => first_of(&["path"]),
-        _ => Some(item.text().to_owned()),
+        _ => item.scalar().map(|scalar| scalar.text.clone()),
     }
 }
