@@ -141,6 +141,8 @@ pub struct Request {
     pub skips_dependencies: bool,
     /// True if the services come without their mounts, which must not keep their images from being built.
     pub skips_mounts: bool,
+    /// True if new services get Docker's defaults: no restart without `restart`, and a published port for `ports: ["80"]`.
+    pub has_docker_defaults: bool,
     /// Treatment of the services that mount Docker's socket, unless their own `x-mill` names one.
     pub docker_socket: Option<DockerSocket>,
     /// Routes from the command line. `None` keeps those of the last deploy.

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use mill_config::Code;
 use mill_config::authoring::{RawDiagnostic, Span, did_you_mean, likeness, listed, quote};
-use mill_model::ProjectName;
-use mill_model::compose::{DeployedProject, DeployedService, Preview, ProjectOrigin};
+use mill_model::compose::{DeployedProject, DeployedService, Preview, ProjectOrigin, ServiceDefaults};
+use mill_model::{ProjectName, WorkloadName};
 
 use crate::dotenv::{Assignments, EnvFile, Syntax};
 use crate::load::{LocalVariables, Project};
@@ -37,6 +37,7 @@ pub struct Model {
     pub(crate) env_file: LocalVariables,
     /// The files that the variables were read from.
     pub(crate) env_paths: Vec<String>,
+    has_docker_defaults: bool,
     pub(crate) report: Report,
 }
 
@@ -57,6 +58,7 @@ impl Model {
     pub(crate) fn new(project: Project, request: &Request, files: &dyn Files, report: Report) -> Self {
         let Project { name, directory, tree, variables, notes, environments, overlay, env_file } = project;
         let mut model = Self {
+            has_docker_defaults: request.has_docker_defaults && !request.deployed.lacks_run_actions,
             env_paths: request.present_env_files(&directory, files),
             name,
             directory,
@@ -206,6 +208,17 @@ impl Model {
             .chain(self.left_out.iter().map(|(name, service)| (name.as_str(), service)))
     }
 
+    /// Returns the defaults that a service is deployed with. `None` if it is new, and gets Docker's.
+    pub(crate) fn defaults(&self, name: &str) -> Option<ServiceDefaults> {
+        let deployed =
+            likeness(name).and_then(|name| self.deployed.defaults.get::<WorkloadName>(&name.parse().ok()?));
+        match deployed {
+            Some(defaults) => Some(defaults.clone()),
+            None if self.has_docker_defaults => None,
+            None => Some(ServiceDefaults::default()),
+        }
+    }
+
     /// The services that are meant, in the order of the files.
     pub(crate) fn services(&self) -> Vec<(&str, &Node)> {
         let mut services: Vec<_> = self.tree.entries("services").collect();
@@ -322,7 +335,7 @@ impl Model {
 
 /// Finds a deployed service by its name in the file.
 pub(crate) fn deployed_service<'a>(deployed: &'a DeployedProject, name: &str) -> Option<&'a DeployedService> {
-    deployed.services.get::<mill_model::WorkloadName>(&likeness(name)?.parse().ok()?)
+    deployed.services.get::<WorkloadName>(&likeness(name)?.parse().ok()?)
 }
 
 /// Returns the name of the service that a `network_mode` refers to.

@@ -13,6 +13,9 @@ use crate::names::{VolumeName, WorkloadName};
 use crate::spec::{Lifecycle, NetworkMode};
 use crate::{Commit, DeployId, ImageRef, ProjectName, SecretName, Timestamp};
 
+/// Ports for `ports: ["80"]`. They are above Linux's ephemeral ports, which any outgoing connection of a node may hold.
+pub const CHOSEN_PORTS: std::ops::RangeInclusive<u16> = 61_000..=64_999;
+
 /// The Compose project from which a project was last deployed.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ProjectOrigin {
@@ -128,6 +131,15 @@ pub struct DeployedProject {
     /// True while the cluster has nodes of a version whose deploys have no `actions`. Those don't send this field.
     #[serde(default = "always")]
     pub lacks_run_actions: bool,
+    /// The ports that any project publishes in the range from which Mill chooses.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub taken_ports: BTreeSet<u16>,
+    /// The services of which the cluster has a built image.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub built: BTreeSet<WorkloadName>,
+    /// The defaults that its services got, also after it was undeployed.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub defaults: BTreeMap<WorkloadName, ServiceDefaults>,
     /// Its services and tasks that have the strict lifecycle, also after it was undeployed.
     #[serde(default)]
     pub strict: BTreeSet<WorkloadName>,
@@ -174,6 +186,17 @@ pub struct DeployedService {
     pub uploads: BTreeSet<String>,
 }
 
+/// The settings of a deployed service that depend on the command that created it, unless its file has them.
+#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ServiceDefaults {
+    /// True if it isn't restarted after a failure.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub never_restarts: bool,
+    /// The numbers that Mill has chosen for its published ports, by the container's port: `80/tcp`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub chosen_ports: BTreeMap<String, u16>,
+}
+
 impl DeployedProject {
     /// Returns true if the cluster has nothing of the project.
     pub fn is_empty(&self) -> bool {
@@ -182,6 +205,8 @@ impl DeployedProject {
                 revision: self.revision,
                 choices: self.choices.clone(),
                 has_one_node: self.has_one_node,
+                taken_ports: self.taken_ports.clone(),
+                built: self.built.clone(),
                 written_paths: self.written_paths.clone(),
                 ..Self::default()
             }

@@ -1,15 +1,19 @@
 //! Shows the facts about a project that a client needs to convert its Compose file.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use mill_fsm::Cluster;
 use mill_fsm::level::{
     CHOICES, CONTAINER_NETWORK, HOST_OPTIONS, MONITORED_UPDATES, PROJECT_CHANGES, RUN_ACTIONS,
 };
-use mill_model::compose::{DeployedProject, DeployedService};
+use mill_model::compose::{CHOSEN_PORTS, DeployedProject, DeployedService, ServiceDefaults};
+use mill_model::image::DEFAULT_TAG;
+use mill_model::route::PublishedPort;
 use mill_model::spec::NodeMount;
 use mill_model::template::Part;
-use mill_model::{ContainerSpec, NodeName, ProjectName, ProjectSpec, VolumeId, WorkloadName};
+use mill_model::{
+    ContainerSpec, ImageRef, NodeName, ProjectName, ProjectSpec, ServiceSpec, VolumeId, WorkloadName,
+};
 
 use crate::risks::last_spec;
 use crate::{exposure, projects};
@@ -34,11 +38,7 @@ pub fn of(cluster: &Cluster, project: &ProjectName, here: &NodeName) -> Deployed
         services: workloads()
             .map(|(name, container, _)| (name.clone(), service(cluster, project, container)))
             .collect(),
-        deploying: cluster
-            .open_deploys(project)
-            .flat_map(|deploy| deploy.target.workloads())
-            .map(|(name, ..)| name.clone())
-            .collect(),
+        deploying: deploying(cluster, project),
         volumes: named.iter().map(|(id, _)| id.name.clone()).collect(),
         volumes_elsewhere: elsewhere.map(|(id, _)| id.name.clone()).collect(),
         volumes_filled_at: named
@@ -64,10 +64,7 @@ pub fn of(cluster: &Cluster, project: &ProjectName, here: &NodeName) -> Deployed
             .filter(|(_, container, _)| !container.follows_docker())
             .map(|(name, ..)| name.clone())
             .collect(),
-        images: workloads()
-            .map(|(name, container, _)| (name.clone(), container.image.clone()))
-            .chain(cluster.origins.get(project).into_iter().flat_map(|origin| origin.images.clone()))
-            .collect(),
+        images: images(cluster, project, spec.as_ref()),
         storage: storage(cluster, project),
         written_paths: cluster
             .written_paths
@@ -80,9 +77,62 @@ pub fn of(cluster: &Cluster, project: &ProjectName, here: &NodeName) -> Deployed
         lacks_private_mode: cluster.level < CONTAINER_NETWORK,
         lacks_host_options: cluster.level < HOST_OPTIONS,
         lacks_run_actions: cluster.level < RUN_ACTIONS,
+        taken_ports: BTreeSet::new(),
+        built: built(cluster, project),
+        defaults: spec
+            .iter()
+            .flat_map(|spec| &spec.services)
+            .map(|it| (it.name.clone(), defaults(it)))
+            .collect(),
     };
     free_unused_name(cluster, project, &mut state);
     state
+}
+
+/// Lists the published ports of all projects that Mill can't choose again.
+pub fn taken_ports(cluster: &Cluster) -> BTreeSet<u16> {
+    let ports = cluster.claimed_services().flat_map(|(_, spec)| &spec.listen).flat_map(PublishedPort::ports);
+    ports.map(|(at, _)| at.number.get()).filter(|number| CHOSEN_PORTS.contains(number)).collect()
+}
+
+fn deploying(cluster: &Cluster, project: &ProjectName) -> BTreeSet<WorkloadName> {
+    cluster
+        .open_deploys(project)
+        .flat_map(|deploy| deploy.target.workloads())
+        .map(|(name, ..)| name.clone())
+        .collect()
+}
+
+fn built(cluster: &Cluster, project: &ProjectName) -> BTreeSet<WorkloadName> {
+    let own = cluster.images.iter().filter(|(id, image)| {
+        id.repository.project == *project && image.tags.iter().any(|tag| tag == DEFAULT_TAG)
+    });
+    own.map(|(id, _)| id.repository.name.clone()).collect()
+}
+
+fn defaults(service: &ServiceSpec) -> ServiceDefaults {
+    let chosen =
+        service.listen.iter().filter(|it| it.count.is_none() && CHOSEN_PORTS.contains(&it.at.number.get()));
+    ServiceDefaults {
+        never_restarts: service.container.options.max_restarts == Some(0),
+        chosen_ports: chosen
+            .map(|it| (format!("{}/{}", it.port, it.at.protocol), it.at.number.get()))
+            .collect(),
+    }
+}
+
+fn images(
+    cluster: &Cluster,
+    project: &ProjectName,
+    spec: Option<&ProjectSpec>,
+) -> BTreeMap<WorkloadName, ImageRef> {
+    let deployed = spec
+        .into_iter()
+        .flat_map(ProjectSpec::workloads)
+        .map(|(name, container, _)| (name.clone(), container.image.clone()));
+    deployed
+        .chain(cluster.origins.get(project).into_iter().flat_map(|origin| origin.images.clone()))
+        .collect()
 }
 
 fn free_unused_name(cluster: &Cluster, project: &ProjectName, state: &mut DeployedProject) {

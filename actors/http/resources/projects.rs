@@ -23,7 +23,11 @@ async fn state<B: Backend>(
     Call { server, cluster, .. }: Call<B>,
     name: ProjectName,
 ) -> Answer<DeployedProject> {
-    Ok(mill_views::project_state::of(&cluster, &name, &server.node_name()))
+    Ok(DeployedProject {
+        // A port of a project that the caller can't see is taken too.
+        taken_ports: mill_views::project_state::taken_ports(&server.cluster()),
+        ..mill_views::project_state::of(&cluster, &name, &server.node_name())
+    })
 }
 
 async fn list<B: Backend>(Call { cluster, .. }: Call<B>) -> Answer<Vec<Project>> {

@@ -21,7 +21,6 @@ services:
   tests:
     <<: *base
     command: [sh, -c, "echo 1 failure; exit 7"]
-    restart: "no"
     profiles: [test]
 
 volumes:

@@ -35,7 +35,8 @@ impl<'a> Target<'a> {
             let spelling = source.compose(invocation).request.project.unwrap_or_default();
             return Ok(Self { spelling, ..Self::without_files(project.clone(), invocation) });
         }
-        let files = source.compose_files(invocation)?;
+        let mut files = source.compose_files(invocation)?;
+        files.request.has_docker_defaults = true;
         let model = files.read()?;
         let project = model
             .project()

@@ -82,9 +82,23 @@ impl Converter<'_> {
                 let problem = RawDiagnostic::new(Code::BadValue, node.span, message);
                 self.error(problem.hint("write `\"no\"`, `always`, `unless-stopped` or `on-failure`"));
             }
+            (Some(Restart::Unsaid), _) if self.never_restarts_by_default(workload) => {
+                restart_policy(workload, Restart::Never);
+            }
             (Some(restart), _) if !workload.is_task => restart_policy(workload, restart),
             _ => {}
         }
+    }
+
+    fn never_restarts_by_default(&self, workload: &Workload<'_>) -> bool {
+        // `restart_policy` without a condition asks for restarts too.
+        let asks = ["deploy.restart_policy", "x-mill.restart", "x-mill.max-restarts"]
+            .iter()
+            .any(|key| workload.service.get(key).is_some());
+        !asks
+            && !workload.is_task
+            && workload.follows_docker()
+            && self.model.defaults(workload.name).is_none_or(|it| it.never_restarts)
     }
 
     fn dependencies(&self, workload: &mut Workload<'_>) {
@@ -111,7 +125,11 @@ fn restart_policy(workload: &mut Workload<'_>, restart: Restart) {
     let service = workload.service;
     let may_end = restart != Restart::Always && (restart != Restart::Unsaid || !is_server(service));
     workload.lines.extend(may_end.then(|| Line::new("restart", service.key).text("on-failure")));
-    let Some(node) = restart_node(service).filter(|_| workload.follows_docker()) else { return };
+    if !workload.follows_docker() {
+        return;
+    }
+
+    let node = restart_node(service).unwrap_or(service);
     let written = node.text().split_once(':').map(|(_, count)| count);
     let attempts = written.unwrap_or_else(|| service.text_at("deploy.restart_policy.max_attempts"));
     let most = match restart {

@@ -115,6 +115,8 @@ struct Converter<'a> {
     directory_names: BTreeMap<&'a str, String>,
     restored_directories: BTreeMap<&'a Path, VolumeName>,
     file_bytes_left: usize,
+    /// The published ports that can't be chosen any more.
+    taken_ports: BTreeSet<u16>,
     /// The files and directories that travel with the current service: their sources, by their paths in the container.
     travelling: BTreeMap<String, String>,
     builds: Vec<Build>,
@@ -161,6 +163,7 @@ impl Model {
             local_mounts: vec![],
             small_files: BTreeSet::new(),
             file_bytes_left: FILES_BYTES_MAX,
+            taken_ports: ports::taken(self),
             travelling: BTreeMap::new(),
             missing_directories: vec![],
             seeds: vec![],

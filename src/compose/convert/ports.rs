@@ -5,12 +5,14 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use mill_config::Code;
 use mill_config::authoring::{RawDiagnostic, Span, text};
+use mill_model::compose::CHOSEN_PORTS;
 use mill_model::limits::PORTS_MAX;
 use mill_model::spec::NetworkMode;
 
 use super::networks::USE_PRIVATE_MODE;
 use super::page::{Line, TRUE};
 use super::{Converter, Workload, differs, unsupported};
+use crate::Model;
 use crate::short_forms::port_range;
 use crate::tree::Node;
 
@@ -50,6 +52,7 @@ impl Converter<'_> {
         // Docker discards them in host mode, where the program binds the node's ports.
         let written = if workload.network == NetworkMode::Host { &[] } else { service.items("ports") };
         let mut ports: Vec<Port<'_>> = written.iter().filter_map(|port| self.published_port(port)).collect();
+        self.choose_numbers(workload.name, &mut ports);
         let mut ranges = vec![];
         if workload.network == NetworkMode::Private {
             (ranges, ports) = split_ranges(&ports);
@@ -75,6 +78,22 @@ impl Converter<'_> {
         for port in all.iter().filter(|port| published.insert(port.mapping())) {
             let addresses = addresses(all.iter().filter(|other| other.mapping() == port.mapping()));
             workload.lines.extend(self.publish(port, &addresses, workload));
+        }
+    }
+
+    /// Publishes the ports that have no number on the nodes, if the service has Docker's defaults.
+    fn choose_numbers(&mut self, service: &str, ports: &mut [Port<'_>]) {
+        let deployed = self.model.defaults(service);
+        // Projects that are deployed at the same time begin at different ports.
+        let seed =
+            self.model.name.bytes().fold(0_usize, |sum, byte| sum.wrapping_mul(31).wrapping_add(byte.into()));
+        let mut candidates = CHOSEN_PORTS.skip(seed % CHOSEN_PORTS.len()).chain(CHOSEN_PORTS);
+        for port in ports.iter_mut().filter(|port| port.published.is_none()) {
+            let key = format!("{}/{}", port.number, if port.is_udp { "udp" } else { "tcp" });
+            port.published = match &deployed {
+                Some(defaults) => defaults.chosen_ports.get(&key).copied(),
+                None => candidates.find(|number| self.taken_ports.insert(*number)),
+            };
         }
     }
 
@@ -169,6 +188,16 @@ impl Converter<'_> {
             }
         }
     }
+}
+
+/// Lists the ports that the cluster or the files publish already.
+pub(super) fn taken(model: &Model) -> BTreeSet<u16> {
+    let written = model
+        .all_services()
+        .flat_map(|(_, service)| service.items("ports"))
+        .filter_map(|port| port.text_at("published").parse().ok());
+    let kept = model.deployed.defaults.values().flat_map(|it| it.chosen_ports.values());
+    written.chain(kept.chain(&model.deployed.taken_ports).copied()).collect()
 }
 
 /// Takes the long ranges out of a list, and returns the first port of each, and the other ports.
