@@ -24,6 +24,7 @@ mod model;
 mod normalize;
 mod passwords;
 mod paths;
+mod pre_start;
 mod removed_passwords;
 mod report;
 mod short_forms;
@@ -56,6 +57,7 @@ pub use environment::{Environment, EnvironmentKind, EnvironmentRequest, Environm
 pub use load::LocalVariables;
 pub use locate::{FILE_NAMES, is_compose};
 pub use model::Model;
+pub use pre_start::hook_owner;
 pub use report::{Findings, Texts};
 pub use short_forms::volume_parts;
 pub use summary::{Dependency, ServiceSummary};
@@ -141,6 +143,7 @@ pub struct Request {
     pub skips_dependencies: bool,
     /// True if the services come without their mounts, which must not keep their images from being built.
     pub skips_mounts: bool,
+    pub purpose: Purpose,
     /// True if new services get Docker's defaults: no restart without `restart`, and a published port for `ports: ["80"]`.
     pub has_docker_defaults: bool,
     /// Treatment of the services that mount Docker's socket, unless their own `x-mill` names one.
@@ -158,6 +161,17 @@ pub struct Request {
     pub production_paths: Vec<PathBuf>,
     /// Those of them that production is known to mount for writing.
     pub production_data: Vec<PathBuf>,
+}
+
+/// The use that a project is read for.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub enum Purpose {
+    #[default]
+    Deploy,
+    /// It is printed, so Mill adds no tasks to it.
+    Print,
+    /// It is printed with its variables as they are written.
+    PrintUninterpolated,
 }
 
 /// The variables that the cluster keeps for a project.

@@ -14,7 +14,10 @@ use crate::normalize::RELATIVE;
 use crate::passwords::{STORED, VariableNotes, ends_sensitive};
 use crate::report::{FatalError, FileKind, Findings, Report};
 use crate::tree::{Map, Node, Scalar, Value};
-use crate::{DomainRequest, Environment, EnvironmentKind, Environments, Files, PathKind, Request, Variables};
+use crate::{
+    DomainRequest, Environment, EnvironmentKind, Environments, Files, PathKind, Purpose, Request, Variables,
+    hook_owner,
+};
 
 /// A project with its files merged, its variables replaced and all values in their long form.
 #[derive(Debug, Clone)]
@@ -76,6 +79,9 @@ impl Model {
             report,
         };
         model.drop_docker_socket(request.docker_socket);
+        if request.purpose == Purpose::Deploy {
+            model.add_pre_start_tasks();
+        }
         model.apply_clean_task();
         model.select(request);
         let sources = VariableSources {
@@ -254,7 +260,8 @@ impl Model {
         while let Some(service) = open.pop().and_then(|name| all.get(name)) {
             let mode = service.get("network_mode");
             let owner = mode.and_then(|mode| Some((network_owner(&all, mode.text())?, mode)));
-            let needed = if request.skips_dependencies { vec![] } else { dependencies(service) };
+            let mut needed = dependencies(service);
+            needed.retain(|(name, _)| !request.skips_dependencies || hook_owner(name).is_some());
             for (name, node) in needed.into_iter().chain(owner) {
                 match all.get(name) {
                     Some(other) if is_active(other) => {

@@ -70,6 +70,7 @@ pub(super) fn run(
 ) -> Result<(), CliError> {
     let mut files = source.and(&args.source).compose_files(invocation)?;
     files.request.services.clone_from(&args.named);
+    files.request.purpose = mill_compose::Purpose::Print;
     let model = files.read()?;
     conclude(ui, &files, model.findings())?;
     let text = match (args.list.names(&model), args.format.as_str()) {

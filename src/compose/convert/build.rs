@@ -9,8 +9,8 @@ use mill_model::{BuildSpec, SecretBox, WorkloadName};
 
 use super::page::Line;
 use super::{Converter, Workload, names, unsupported};
-use crate::paths;
 use crate::tree::Node;
+use crate::{hook_owner, paths};
 
 /// An image that is built on this machine.
 #[derive(Debug, Clone)]
@@ -53,8 +53,12 @@ impl<'a> Converter<'a> {
             .entries("services")
             .chain(self.model.left_out.iter().map(|(name, other)| (name.as_str(), other)))
             .collect::<Vec<_>>();
-        all.retain(|(_, other)| {
-            built(other).is_some() && image.is_some_and(|image| other.text_at("image") == image.text())
+        all.retain(|(name, other)| {
+            built(other).is_some()
+                && match image {
+                    Some(image) => other.text_at("image") == image.text(),
+                    None => hook_owner(workload.name) == Some(name),
+                }
         });
         let builder = built(service)
             .map(|_| (workload.name, service))

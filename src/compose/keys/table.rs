@@ -140,8 +140,7 @@ pub(crate) const KEYS: &[Key] = keys! {
         "mem_swappiness memswap_limit oom_kill_disable oom_score_adj" Text,
             Warning("Mill allocates memory by limits and reservations", "use `mem_limit` and `mem_reservation`");
         "blkio_config" Any, Warning("Mill doesn't limit disk I/O", REMOVE);
-        "pre_start" Any, Error("Mill runs no container before a service's own", "make it a service, and wait for it with `condition: service_completed_successfully`");
-        "post_start pre_stop" Maps(No), Honoured("See [Hooks](#hooks).");
+        "pre_start post_start pre_stop" Maps(No), Honoured("See [Hooks](#hooks).");
         "pid ipc" Text,
             Error("containers can't share these namespaces with each other", "run both programs in one container"), unless ["host", "private", "shareable"];
         "uts cgroup" Text, Error("these namespace modes can't be changed", "remove it, or run the program on the node itself"), unless ["private"];
@@ -187,6 +186,13 @@ pub(crate) const KEYS: &[Key] = keys! {
         "retries" Number, SAME;
         "start_period" Duration, Honoured("At least 30s.");
         "start_interval" Duration, Ignored;
+    }
+    "services.pre_start" {
+        "command" Words, SAME;
+        "image user working_dir" Text, SAME;
+        "environment" Pairs, SAME;
+        "privileged" Flag, SAME;
+        "per_replica" Flag, Error("a hook runs once for all replicas", REMOVE);
     }
     "services.post_start services.pre_stop" {
         "command" Words, SAME;
