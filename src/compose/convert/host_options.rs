@@ -12,7 +12,7 @@ use super::{Converter, Workload};
 use crate::tree::Node;
 use crate::units;
 
-const MTU_OPTION: &str = "com.docker.network.driver.mtu";
+pub(super) const MTU_OPTION: &str = "com.docker.network.driver.mtu";
 
 /// The default of `max-file` for Docker's `local` driver. That of `json-file` is 1.
 const LOCAL_DRIVER_FILES: u64 = 5;

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use mill_config::authoring::quote;
 use mill_model::spec::NetworkMode;
 
+use super::host_options::MTU_OPTION;
 use super::networks::{SHARED_NETWORK, USE_PRIVATE_MODE, mode_of};
 use super::{Converter, differs, unsupported};
 use crate::keys::{self, Key, Rule, Shape};
@@ -66,6 +68,16 @@ impl Converter<'_> {
             tree.entries("networks").filter(|(name, _)| sets.iter().any(|set| set.contains(name)))
         {
             self.apply_rules(network, "networks", mode);
+            for (option, value) in network.entries("driver_opts").filter(|(option, _)| *option != MTU_OPTION)
+            {
+                let problem =
+                    differs(value.key, format!("the network option {} has no effect", quote(option)));
+                self.warning(
+                    problem.because("Mill's networks aren't bridges").hint(
+                        "to restrict access, use `internal`, separate networks, or an address in `ports`",
+                    ),
+                );
+            }
         }
         for (name, used) in services.iter().flat_map(|(_, service)| service.entries("networks")) {
             if name != "default" {

@@ -30,6 +30,7 @@ const NO_ADDRESSES: Rule = Error(
     "a container's address belongs to its node's subnet, and changes with each update",
     "remove it, and use the service's name",
 );
+const ONE_INTERFACE: Rule = Warning("a container has one interface for all of its networks", REMOVE);
 const NO_PLUGINS: Rule = Error("Mill doesn't support Docker plugins", "use `file` or `environment`");
 
 pub(crate) const KEYS: &[Key] = keys! {
@@ -51,8 +52,8 @@ pub(crate) const KEYS: &[Key] = keys! {
         "internal" Flag, Private("");
         "external" Any, Private("The network needn't exist. `PROJECT_NAME` is another project's network.");
         "name" Text, Honoured("In private mode, projects that use the same name share the network.");
-        "ipam" Any, Ignored;
-        "driver_opts" Pairs, Honoured("Only `com.docker.network.driver.mtu`.");
+        "ipam" Any, Warning("containers get their addresses from the cluster's `container-network`", "remove it, and check the settings that name its subnet, such as trusted proxies");
+        "driver_opts" Pairs, Honoured("Only `com.docker.network.driver.mtu`. Other options cause a warning.");
         "labels" Pairs, Ignored;
         "attachable enable_ipv4" Flag, Ignored;
         "enable_ipv6" Flag, Warning("containers reach each other only over IPv4", "published ports accept IPv6 clients anyway, and `container-ipv6` in `mill settings` lets containers connect out");
@@ -127,10 +128,11 @@ pub(crate) const KEYS: &[Key] = keys! {
         "labels" Pairs, Honoured("Host labels of Traefik can [become routes](#dockers-socket). Other labels are ignored.");
         "logging" Map(No), SAME;
         "x-mill" Any, Honoured("See [The `x-mill` extension](#the-x-mill-extension).");
-        "develop annotations" Any, Ignored;
-        "attach" Flag, Ignored;
-        "label_file" Texts, Ignored;
-        "pull_refresh_after" Text, Ignored;
+        "develop" Any, Ignored;
+        "annotations" Pairs, Warning("Mill passes no annotations to the runtime", REMOVE);
+        "attach" Flag, SAME;
+        "label_file" Texts, Warning("Mill reads only `labels`", "move the labels of Traefik there");
+        "pull_refresh_after" Text, Warning("Mill doesn't record the time of a pull", "use `pull_policy: always` or `missing`");
         "dns dns_search dns_opt" Texts, Private("");
         "domainname" Text, Warning("a container has one host name", "write the full name in `hostname`");
         "mac_address" Text, Warning("a container's MAC address follows from its IP address", REMOVE);
@@ -158,7 +160,8 @@ pub(crate) const KEYS: &[Key] = keys! {
     }
     "services.build" {
         "context dockerfile dockerfile_inline target network" Text, SAME;
-        "isolation provenance sbom" Text, Ignored;
+        "isolation" Text, Ignored;
+        "provenance sbom" Text, Warning("the cluster stores no attestations", "build and push the image with `docker buildx`");
         "platforms" Texts, Honoured("The image is built for the architecture of the node that receives the deploy.");
         "args labels ssh" Pairs, SAME;
         "additional_contexts" Pairs, Honoured("`service:` is an error.");
@@ -185,7 +188,7 @@ pub(crate) const KEYS: &[Key] = keys! {
         "interval timeout" Duration, SAME;
         "retries" Number, SAME;
         "start_period" Duration, Honoured("At least 30s.");
-        "start_interval" Duration, Ignored;
+        "start_interval" Duration, Honoured("The value isn't used: a container that starts is always checked at a short interval.");
     }
     "services.pre_start" {
         "command" Words, SAME;
@@ -204,21 +207,23 @@ pub(crate) const KEYS: &[Key] = keys! {
         "target" Number, SAME;
         "published host_ip" Text, SAME;
         "protocol" Choice(&["tcp", "udp"]), SAME;
-        "name mode app_protocol" Text, Ignored;
+        "name app_protocol" Text, Ignored;
+        "mode" Text, Warning("every node opens a published port", "set `host_ip` to open it on one node"), unless ["ingress"];
     }
     "services.networks" {
         "aliases" Texts, Honoured("In mapped mode, an alias with a dot doesn't resolve, and causes a warning.");
         "ipv4_address ipv6_address" Text, NO_ADDRESSES;
         "link_local_ips" Texts, NO_ADDRESSES;
-        "mac_address interface_name priority gw_priority" Text, Ignored;
-        "driver_opts" Pairs, Ignored;
+        "mac_address interface_name priority gw_priority" Text, ONE_INTERFACE;
+        "driver_opts" Pairs, ONE_INTERFACE;
     }
     "services.volumes" {
         "type" Choice(&["volume", "bind", "tmpfs", "image", "cluster", "npipe"]), Honoured("`volume`, `bind` and `tmpfs`.");
         "source target" Text, SAME;
         "read_only" Flag, SAME;
         "volume tmpfs bind" Map(No), SAME;
-        "image consistency" Any, Ignored;
+        "image" Any, Error("Mill mounts no images", "copy its files into the service's image");
+        "consistency" Text, Ignored;
         "x-mill" Map(No), SAME;
     }
     "services.volumes.x-mill" {
@@ -228,7 +233,8 @@ pub(crate) const KEYS: &[Key] = keys! {
     "services.volumes.bind" {
         "create_host_path" Flag, Honoured("With `false`, a missing source is an error.");
         "propagation" Text, Honoured("Always recursive. `shared` acts as `slave` unless the container has SYS_ADMIN.");
-        "selinux recursive" Any, Ignored;
+        "selinux" Text, Ignored;
+        "recursive" Text, Warning("a bind mount includes the mounts below it", REMOVE), unless ["enabled"];
     }
     "services.volumes.volume" {
         "subpath" Text, Honoured("A missing directory is created. The path can't contain symbolic links.");
@@ -254,7 +260,7 @@ pub(crate) const KEYS: &[Key] = keys! {
         "driver count" Text, SAME;
         "capabilities" Texts, SAME;
         "device_ids" Texts, Honoured("Only the number of IDs is used.");
-        "options" Pairs, Ignored;
+        "options" Pairs, Warning("devices are configured through CDI", REMOVE);
     }
     "services.logging" {
         "driver" Text, Warning("container logs are stored on the node", "read them with `mill logs`"), unless ["json-file", "local", "journald", "none"];
@@ -265,7 +271,7 @@ pub(crate) const KEYS: &[Key] = keys! {
         "replicas" Number, SAME;
         "labels" Pairs, Honoured("Same as the service's `labels`.");
         "resources placement update_config restart_policy" Map(No), SAME;
-        "rollback_config" Any, Ignored;
+        "rollback_config" Any, Warning("a rollback follows `update_config`", REMOVE);
         "endpoint_mode" Text, Private("With `dnsrr`, the service's names resolve to its replicas."), unless ["vip"];
     }
     "services.deploy.resources" {
@@ -294,11 +300,11 @@ pub(crate) const KEYS: &[Key] = keys! {
         "order" Choice(&["start-first", "stop-first"]), Honoured("Defaults to start-first, or to stop-first if the service has a volume, a device or a writable bind mount.");
         "failure_action" Text, Warning("a failed update is always rolled back", REMOVE), unless ["rollback", "pause"];
         "monitor" Duration, Honoured("Begins once, when all services are updated. Defaults to 5s without a health check, else to 0s.");
-        "delay max_failure_ratio" Text, Ignored;
+        "delay max_failure_ratio" Text, Warning("an update continues when the new replicas are healthy, and is rolled back if one fails", REMOVE), unless ["0", "0s"];
     }
     "services.deploy.restart_policy" {
         "condition" Text, Honoured("Same as `restart`.");
         "max_attempts" Text, Honoured("With `condition: on-failure`.");
-        "delay window" Text, Ignored;
+        "delay window" Text, Warning("the delay of a restart grows with each failure, as in Docker Compose", REMOVE);
     }
 };
