@@ -273,7 +273,8 @@ pub struct Client {
 
 /// Reads the command line. What is wrong with it is said here.
 pub fn read(args: impl IntoIterator<Item = OsString>) -> Parsed {
-    let args = leading_options::move_behind_command(args.into_iter().collect(), &Cli::command());
+    let args = compose::link::expand(args.into_iter().collect());
+    let args = leading_options::move_behind_command(args, &Cli::command());
     match parse(&args) {
         Ok(client) => classify(client),
         Err(wrong) => Parsed::Over(tell(&wrong, &args)),

@@ -23,8 +23,9 @@ pub(super) fn tell(wrong: &clap::Error, args: &[OsString]) -> Exit {
 
 /// Gives an error the exit code that the command has for Mill's own failures.
 pub(super) fn with_own_exit_code(error: CliError, args: &[OsString]) -> CliError {
-    let is_of_docker =
-        command_of(args) == Some("compose") && !args.iter().any(|arg| arg == "config" || arg == "convert");
+    let is_of_docker = command_of(args) == Some("compose")
+        && (args.iter().any(|arg| arg == compose::link::OPTION)
+            || !args.iter().any(|arg| arg == "config" || arg == "convert"));
     match is_followed(args) {
         true => attach::of_mill(error),
         false if is_of_docker => compose::as_docker(error),

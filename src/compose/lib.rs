@@ -12,7 +12,9 @@
 mod checksum;
 mod clean_task;
 mod convert;
+mod docker_names;
 mod docker_socket;
+mod document;
 mod domain;
 mod dotenv;
 mod environment;
@@ -51,6 +53,7 @@ pub use convert::{
     UndeployedFiles,
 };
 pub use docker_socket::DockerSocket;
+pub use document::Document;
 pub use domain::{DomainError, DomainRequest};
 pub use dotenv::quote_value;
 pub use environment::{Environment, EnvironmentKind, EnvironmentRequest, Environments};
@@ -60,6 +63,7 @@ pub use model::Model;
 pub use pre_start::hook_owner;
 pub use report::{Findings, Texts};
 pub use short_forms::volume_parts;
+pub use substitute::VariableUse;
 pub use summary::{Dependency, ServiceSummary};
 
 /// Variables by name.

@@ -16,7 +16,7 @@ use crate::passwords::VariableNotes;
 use crate::report::{FatalError, FileKind, Report};
 use crate::substitute::Substitution;
 use crate::tree::{Map, Node, Value};
-use crate::{Files, PathKind, Request, Variables, paths, yaml};
+use crate::{Files, PathKind, Purpose, Request, Variables, paths, yaml};
 
 const PROJECT_NAME: &str = "COMPOSE_PROJECT_NAME";
 
@@ -105,7 +105,8 @@ pub(crate) fn project(
     for settings in documents.iter_mut().filter_map(|(_, document)| document.child_mut("x-mill")) {
         settings.remove("environments");
     }
-    let mut loader = Loader { notes, ..Loader::new(files, report) };
+    let keeps_variables = request.purpose == Purpose::PrintUninterpolated;
+    let mut loader = Loader { notes, keeps_variables, ..Loader::new(files, report) };
     let mut tree = loader.merge_all(documents, &Scope { directory: &directory, variables: &variables })?;
     tree.child_mut("services").into_iter().flat_map(Node::children_mut).for_each(remove_repeats);
     Ok(Project { name, directory, tree, variables, notes: loader.notes, environments, overlay, env_file })
@@ -156,6 +157,7 @@ pub(crate) struct Loader<'a> {
     pub(crate) notes: VariableNotes,
     /// The files and services that are being included or extended.
     trail: Vec<(PathBuf, String)>,
+    keeps_variables: bool,
 }
 
 /// The surroundings in which a file is read.
@@ -169,7 +171,7 @@ type Bases = BTreeMap<PathBuf, Rc<Node>>;
 
 impl<'a> Loader<'a> {
     pub(crate) fn new(files: &'a dyn Files, report: &'a mut Report) -> Self {
-        Self { files, report, notes: VariableNotes::default(), trail: vec![] }
+        Self { files, report, notes: VariableNotes::default(), trail: vec![], keeps_variables: false }
     }
 
     /// Returns `outer` over the variables of the named files, or of the directory's `.env`.
@@ -252,14 +254,27 @@ impl<'a> Loader<'a> {
     /// Replaces a document's variables and brings it into its long form.
     fn prepare(&mut self, mut document: Node, scope: &Scope<'_>) -> Result<Node, FatalError> {
         let lookup = |name: &str| scope.variables.get(name).cloned();
-        Substitution { lookup: &lookup, notes: &mut self.notes, report: self.report }.tree(&mut document)?;
+        if self.keeps_variables {
+            // The variables are only noted, so an unset one is no error.
+            let report = &mut self.report.clone();
+            let _ =
+                Substitution { lookup: &lookup, notes: &mut self.notes, report }.tree(&mut document.clone());
+        } else {
+            Substitution { lookup: &lookup, notes: &mut self.notes, report: self.report }
+                .tree(&mut document)?;
+        }
         let home = scope
             .variables
             .get(if cfg!(windows) { "USERPROFILE" } else { "HOME" })
             .map_or("/root", String::as_str);
-        Normalizer { directory: scope.directory, home, report: self.report }
-            .document(document)
-            .ok_or(FatalError)
+        Normalizer {
+            directory: scope.directory,
+            home,
+            keeps_variables: self.keeps_variables,
+            report: self.report,
+        }
+        .document(document)
+        .ok_or(FatalError)
     }
 
     fn include(&mut self, include: &Node, scope: &Scope<'_>) -> Result<Node, FatalError> {

@@ -69,12 +69,13 @@ fn identity(list: &str, item: &Node) -> Option<String> {
     };
     match list {
         "command" | "entrypoint" | "gpus" => None,
+        _ if item.scalar().is_some() => Some(item.text().to_owned()),
         "ports" => {
             let protocol = first_of(&["protocol"]).filter(|protocol| protocol != "tcp");
             Some(format!("{:?}", (["host_ip", "published", "target"].map(|key| item.text_at(key)), protocol)))
         }
         "volumes" | "devices" | "secrets" | "configs" => first_of(&["target", "source"]),
         "env_file" => first_of(&["path"]),
-        _ => item.scalar().map(|scalar| scalar.text.clone()),
+        _ => None,
     }
 }

@@ -1,6 +1,6 @@
 //! Holds a project whose files are merged, with the services that are meant.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use mill_config::Code;
@@ -10,9 +10,9 @@ use mill_model::{ProjectName, WorkloadName};
 
 use crate::dotenv::{Assignments, EnvFile, Syntax};
 use crate::load::{LocalVariables, Project};
-use crate::normalize::RELATIVE;
 use crate::passwords::{STORED, VariableNotes, ends_sensitive};
 use crate::report::{FatalError, FileKind, Findings, Report};
+use crate::substitute::VariableUse;
 use crate::tree::{Map, Node, Scalar, Value};
 use crate::{
     DomainRequest, Environment, EnvironmentKind, Environments, Files, PathKind, Purpose, Request, Variables,
@@ -40,6 +40,7 @@ pub struct Model {
     pub(crate) env_file: LocalVariables,
     /// The files that the variables were read from.
     pub(crate) env_paths: Vec<String>,
+    pub(crate) purpose: Purpose,
     has_docker_defaults: bool,
     pub(crate) report: Report,
 }
@@ -61,6 +62,7 @@ impl Model {
     pub(crate) fn new(project: Project, request: &Request, files: &dyn Files, report: Report) -> Self {
         let Project { name, directory, tree, variables, notes, environments, overlay, env_file } = project;
         let mut model = Self {
+            purpose: request.purpose,
             has_docker_defaults: request.has_docker_defaults && !request.deployed.lacks_run_actions,
             env_paths: request.present_env_files(&directory, files),
             name,
@@ -84,6 +86,9 @@ impl Model {
         }
         model.apply_clean_task();
         model.select(request);
+        if request.purpose == Purpose::PrintUninterpolated {
+            return model;
+        }
         let sources = VariableSources {
             files,
             variables: &model.variables,
@@ -103,21 +108,7 @@ impl Model {
             let _ = gather_environment(service, deployed, &sources, &mut model.notes, &mut model.report);
         }
         model.note_passwords();
-        let builds = model
-            .tree
-            .child_mut("services")
-            .into_iter()
-            .flat_map(Node::children_mut)
-            .chain(model.left_out.values_mut());
-        for arguments in builds.filter_map(|service| service.child_mut("build")?.child_mut("args")?.map_mut())
-        {
-            for (name, node) in arguments.iter_mut().filter(|(_, node)| node.scalar().is_none()) {
-                let Some(value) = model.variables.get(name) else { continue };
-                if model.report.spend(value.len(), node.span).is_ok() {
-                    *node = node.with_text(value);
-                }
-            }
-        }
+        model.resolve_build_arguments();
         model.warn_of_unset();
         model.warn_of_skipped_env_file();
         model.warn_of_denied_variables(request);
@@ -200,11 +191,14 @@ impl Model {
         self.report.findings()
     }
 
-    /// Returns it as a Compose file in JSON. All values are texts.
-    pub fn to_json(&self) -> serde_json::Value {
-        let mut tree = self.tree.clone();
-        tree.insert("name", tree.with_text(&self.name));
-        json(&tree)
+    /// The variables of the shell, of `.env` and of the cluster.
+    pub const fn variables(&self) -> &Variables {
+        &self.variables
+    }
+
+    /// The variables that the files refer to.
+    pub const fn variable_uses(&self) -> &BTreeMap<String, VariableUse> {
+        &self.notes.uses
     }
 
     /// All services of the files, including those that aren't meant now.
@@ -297,6 +291,24 @@ impl Model {
             self.report.error(problem.because("the command line names it").hint(hint));
         }
         found
+    }
+
+    fn resolve_build_arguments(&mut self) {
+        let builds = self
+            .tree
+            .child_mut("services")
+            .into_iter()
+            .flat_map(Node::children_mut)
+            .chain(self.left_out.values_mut());
+        for arguments in builds.filter_map(|service| service.child_mut("build")?.child_mut("args")?.map_mut())
+        {
+            for (name, node) in arguments.iter_mut().filter(|(_, node)| node.scalar().is_none()) {
+                let Some(value) = self.variables.get(name) else { continue };
+                if self.report.spend(value.len(), node.span).is_ok() {
+                    *node = node.with_text(value);
+                }
+            }
+        }
     }
 
     /// Marks each variable that is given to a password variable, so that it is a secret in its other uses too.
@@ -436,18 +448,4 @@ fn gather_environment(
         service.insert("environment", service.get("environment").unwrap_or(service).with(Value::Map(all)));
     }
     Ok(())
-}
-
-/// Dollars are doubled, so that it reads back the same.
-fn json(node: &Node) -> serde_json::Value {
-    match &node.value {
-        Value::Null => serde_json::Value::Null,
-        Value::Scalar(scalar) => scalar.text.replace('$', "$$").into(),
-        Value::List(items) => items.iter().map(json).collect(),
-        Value::Map(map) => map
-            .iter()
-            .filter(|(key, _)| *key != RELATIVE)
-            .map(|(key, value)| (key.clone(), json(value)))
-            .collect(),
-    }
 }

@@ -18,6 +18,8 @@ pub(crate) struct Normalizer<'a> {
     pub(crate) directory: &'a Path,
     /// The meaning of `~`.
     pub(crate) home: &'a str,
+    /// True if variables aren't replaced. A value that has one then stays in its short form.
+    pub(crate) keeps_variables: bool,
     pub(crate) report: &'a mut Report,
 }
 
@@ -42,6 +44,7 @@ impl Normalizer<'_> {
         let tag = node.tag;
         let node = match (shape, &node.value) {
             _ if tag == Tag::Reset => node.with(Value::Null),
+            _ if self.has_variable(&node) => node,
             // An empty command undoes that of an earlier file.
             (Shape::Any, _) | (Shape::Words, Value::Null) => node,
             (_, Value::Null) => return (tag == Tag::Override).then_some(Node { tag: Tag::Reset, ..node }),
@@ -183,6 +186,9 @@ impl Normalizer<'_> {
 
     /// Returns the maps that a value stands for: one, or several for a range of ports.
     fn maps(&mut self, node: Node, short: Short, path: &str) -> Vec<Node> {
+        if self.has_variable(&node) {
+            return vec![node];
+        }
         let long = match (short, &node.value) {
             (Short::Keys(keys), Value::Scalar(_)) => {
                 let value = |key: &&str| ((*key).to_owned(), node.with(node.value.clone()));
@@ -233,7 +239,7 @@ impl Normalizer<'_> {
             "services.build" if !paths::is_remote(node.text_at("context")) => "context",
             _ => return,
         };
-        if let Some(source) = node.get(key) {
+        if let Some(source) = node.get(key).filter(|source| !self.has_variable(source)) {
             let resolved = source.with_text(self.path(source.text()));
             // A path on a drive of Windows can't be a node's, so it is treated like one beside the project.
             let is_relative = !source.text().starts_with(['/', '~']) || !resolved.text().starts_with('/');
@@ -242,6 +248,10 @@ impl Normalizer<'_> {
             }
             node.insert(key, resolved);
         }
+    }
+
+    fn has_variable(&self, node: &Node) -> bool {
+        self.keeps_variables && node.text().contains('$')
     }
 
     fn path(&self, written: &str) -> String {

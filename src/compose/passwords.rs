@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use mill_config::authoring::Span;
 use mill_model::compose::DeployedProject;
 
+use crate::substitute::VariableUse;
 use crate::tree::Scalar;
 
 /// The value of an unset variable that the cluster has a secret for. The conversion replaces it by a reference.
@@ -17,6 +18,7 @@ pub(crate) struct VariableNotes {
     pub(crate) unset: BTreeMap<String, Span>,
     /// Variables that hold a password though their names don't say so.
     pub(crate) passwords: BTreeSet<String>,
+    pub(crate) uses: BTreeMap<String, VariableUse>,
     /// The variables that earlier deploys stored as secrets.
     stored: BTreeSet<String>,
     /// Those of them that get no stored value, because the file that had them is read now, or has lost them earlier.

@@ -8,6 +8,17 @@ use crate::passwords::{VariableNotes, is_sensitive};
 use crate::report::{FatalError, Report};
 use crate::tree::{Node, Scalar, Value};
 
+/// The modifiers with which the files refer to a variable.
+#[derive(Debug, Default, Clone, PartialEq, Eq)]
+pub struct VariableUse {
+    /// `${NAME:-default}`
+    pub default: String,
+    /// `${NAME:+alternative}`
+    pub alternative: String,
+    /// `${NAME:?}`
+    pub is_required: bool,
+}
+
 pub(crate) struct Substitution<'a> {
     pub(crate) lookup: &'a dyn Fn(&str) -> Option<String>,
     pub(crate) notes: &'a mut VariableNotes,
@@ -66,6 +77,13 @@ impl Substitution<'_> {
         let value = value.filter(|value| !rule.starts_with(':') || !value.is_empty());
         let mut signs = rule.strip_prefix(':').unwrap_or(rule).chars();
         let (sign, argument, below) = (signs.next(), signs.as_str(), (span, depth + 1));
+        let noted = self.notes.uses.entry(name.to_owned()).or_default();
+        match sign {
+            Some('-') => argument.clone_into(&mut noted.default),
+            Some('+') => argument.clone_into(&mut noted.alternative),
+            _ => noted.is_required |= sign == Some('?'),
+        }
+
         match (sign, value) {
             _ if name.is_empty() || rule == ":" || depth >= COMPOSE_DEPTH_MAX => {
                 self.refuse("`${…}` names no variable", span);

@@ -12,6 +12,7 @@ mod down;
 pub(super) mod identity;
 mod images;
 mod inside;
+pub(super) mod link;
 mod list;
 mod project;
 mod run;
@@ -44,7 +45,7 @@ const COMPOSE_VERSION: &str = "2.40.0";
 /// Run Docker Compose commands
 ///
 /// Replaces `docker compose` in scripts, with its options and defaults. Errors have the exit code 1, except those of
-/// `config` and `convert`.
+/// `config` and `convert`. Through a link named `docker-compose`, `config` also follows Docker.
 #[derive(Debug, Args)]
 #[command(
     mut_arg("environment", |arg| crate::connection::long_environment(arg).global(true)),
@@ -62,8 +63,12 @@ pub(crate) struct ComposeArgs {
     #[arg(long, hide = true, aliases = ["ansi", "parallel"], allow_negative_numbers = true)]
     progress: Vec<String>,
 
-    #[arg(long, hide = true, aliases = ["compatibility", "no-ansi"], action = clap::ArgAction::Count)]
+    #[arg(long, hide = true, aliases = ["compatibility", "no-ansi", "verbose"], action = clap::ArgAction::Count)]
     all_resources: u8,
+
+    /// Use Docker's defaults also where Mill 0.2 had others. A link named `docker-compose` sets this
+    #[arg(long, hide = true)]
+    as_docker: bool,
 
     #[command(flatten)]
     pub(crate) reach: ConnectionArgs,
@@ -119,7 +124,10 @@ pub(crate) async fn run(
     args: &ComposeArgs,
 ) -> Result<(), CliError> {
     match &args.command {
-        ComposeCommand::Config(own) => config::run(ui, invocation, &args.source, own),
+        ComposeCommand::Config(own) if args.as_docker => {
+            config::run(ui, invocation, args, own).map_err(as_docker)
+        }
+        ComposeCommand::Config(own) => config::run(ui, invocation, args, own),
         ComposeCommand::Convert(own) => convert::run(ui, invocation, &args.source, own),
         ComposeCommand::Version(own) => version(ui, own),
         ComposeCommand::Ls(own) => list::ls(ui, invocation, own).await.map_err(as_docker),

@@ -52,6 +52,8 @@ fn field(row: &Value, action: &str) -> Option<String> {
 fn heading(field: &str) -> String {
     match field {
         "RunningFor" => "CREATED".to_owned(),
+        "DefaultValue" => "DEFAULT VALUE".to_owned(),
+        "PresenceValue" => "ALTERNATE VALUE".to_owned(),
         "ConfigFiles" => "CONFIG FILES".to_owned(),
         _ => field.to_uppercase(),
     }
