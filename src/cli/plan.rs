@@ -45,7 +45,8 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &PlanArg
     links::warn(ui, &api, &deployment).await?;
     mounts::warn_of_undeployed(ui, &deployment)?;
     changes::warn_of_removed_passwords(ui, &deployment)?;
-    let builds = PendingBuilds::find(&api, &mut deployment, &BuildArgs::default()).await?;
+    let builds =
+        PendingBuilds::find(ui, &api, invocation.shell(), &mut deployment, &BuildArgs::default()).await?;
     let mut plan = api.plan(&deployment.request).await.map_err(|error| deployment.refused(error))?;
     builds.explain(&mut plan);
     deployment.locate_warnings(&mut plan.warnings);

@@ -27,6 +27,7 @@ mod normalize;
 mod passwords;
 mod paths;
 mod pre_start;
+mod pulled_builds;
 mod removed_passwords;
 mod report;
 mod short_forms;
@@ -61,6 +62,7 @@ pub use load::LocalVariables;
 pub use locate::{FILE_NAMES, is_compose};
 pub use model::Model;
 pub use pre_start::hook_owner;
+pub use pulled_builds::is_publishable;
 pub use report::{Findings, Texts};
 pub use short_forms::volume_parts;
 pub use substitute::VariableUse;
@@ -148,6 +150,7 @@ pub struct Request {
     /// True if the services come without their mounts, which must not keep their images from being built.
     pub skips_mounts: bool,
     pub purpose: Purpose,
+    pub builds: BuildPolicy,
     /// True if new services get Docker's defaults: no restart without `restart`, and a published port for `ports: ["80"]`.
     pub has_docker_defaults: bool,
     /// Treatment of the services that mount Docker's socket, unless their own `x-mill` names one.
@@ -165,6 +168,17 @@ pub struct Request {
     pub production_paths: Vec<PathBuf>,
     /// Those of them that production is known to mount for writing.
     pub production_data: Vec<PathBuf>,
+}
+
+/// The images that a command builds.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub enum BuildPolicy {
+    /// Each service with `build` runs an image of its present sources.
+    #[default]
+    Current,
+    /// The image that was last built or pulled will do, as under Docker.
+    Missing,
+    Never,
 }
 
 /// The use that a project is read for.

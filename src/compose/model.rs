@@ -15,8 +15,8 @@ use crate::report::{FatalError, FileKind, Findings, Report};
 use crate::substitute::VariableUse;
 use crate::tree::{Map, Node, Scalar, Value};
 use crate::{
-    DomainRequest, Environment, EnvironmentKind, Environments, Files, PathKind, Purpose, Request, Variables,
-    hook_owner,
+    BuildPolicy, DomainRequest, Environment, EnvironmentKind, Environments, Files, PathKind, Purpose,
+    Request, Variables, hook_owner,
 };
 
 /// A project with its files merged, its variables replaced and all values in their long form.
@@ -41,6 +41,7 @@ pub struct Model {
     /// The files that the variables were read from.
     pub(crate) env_paths: Vec<String>,
     pub(crate) purpose: Purpose,
+    pub(crate) builds: BuildPolicy,
     has_docker_defaults: bool,
     pub(crate) report: Report,
 }
@@ -63,6 +64,7 @@ impl Model {
         let Project { name, directory, tree, variables, notes, environments, overlay, env_file } = project;
         let mut model = Self {
             purpose: request.purpose,
+            builds: request.builds,
             has_docker_defaults: request.has_docker_defaults && !request.deployed.lacks_run_actions,
             env_paths: request.present_env_files(&directory, files),
             name,
@@ -81,6 +83,7 @@ impl Model {
             report,
         };
         model.drop_docker_socket(request.docker_socket);
+        model.drop_pulled_builds(files);
         if request.purpose == Purpose::Deploy {
             model.add_pre_start_tasks();
         }

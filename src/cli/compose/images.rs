@@ -1,17 +1,20 @@
-//! Implements the commands `mill compose pull` and `build`.
+//! Implements the commands `mill compose pull`, `push` and `build`.
 
 use std::collections::BTreeMap;
 
 use clap::Args;
 use mill_api::deploys::{PULL, ServiceImages};
-use mill_compose::ServiceSummary;
+use mill_compose::{ServiceSummary, is_publishable};
+use mill_local::builder::Builder;
 use mill_model::ImageRef;
+use mill_model::pushed_image::CLUSTER_REGISTRY;
 use serde_json::{Map, json};
 
 use super::{Target, find_service, on_stderr};
 use crate::config_file::{ComposeChanges, FileArgs};
 use crate::error::CliError;
 use crate::exec::variables;
+use crate::exit::Exit;
 use crate::image::{self, PendingBuilds};
 use crate::ui::Ui;
 
@@ -36,9 +39,33 @@ pub(super) struct PullArgs {
     #[arg(long)]
     include_deps: bool,
 
-    /// Ignored: images that are built are never pulled
-    #[arg(long, hide = true, aliases = ["parallel", "no-parallel"], action = clap::ArgAction::Count)]
-    ignore_buildable: u8,
+    /// Don't pull the images that can be built
+    #[arg(long)]
+    ignore_buildable: bool,
+
+    /// Ignored: these only affect Docker's own speed
+    #[arg(long, hide = true, alias = "no-parallel", action = clap::ArgAction::Count)]
+    parallel: u8,
+}
+
+/// Push built images to the registries of their `image` names
+#[derive(Debug, Args)]
+pub(super) struct PushArgs {
+    /// Services whose images to push (default: all)
+    #[arg(value_name = "SERVICE")]
+    services: Vec<String>,
+
+    /// Continue if an image can't be pushed
+    #[arg(long)]
+    ignore_push_failures: bool,
+
+    /// Also push the images of their dependencies
+    #[arg(long)]
+    include_deps: bool,
+
+    /// Don't print the names
+    #[arg(short, long)]
+    quiet: bool,
 }
 
 /// Build images, and upload them to the cluster
@@ -89,35 +116,62 @@ async fn selected(
 
 pub(super) async fn pull(ui: &mut Ui<'_>, target: &Target<'_>, args: &PullArgs) -> Result<(), CliError> {
     let api = target.invocation.api()?;
-    let is_built = |service: &ServiceSummary| {
+    let mut required = BTreeMap::new();
+    let mut optional = vec![];
+    for service in selected(target, &args.services, args.include_deps).await? {
         let builds = |other: &ServiceSummary| {
             other.is_built && matches!(other.pull_policy.as_str(), "" | "build" | "never")
         };
-        service.image.is_empty()
-            || target.services.iter().any(|other| other.image == service.image && builds(other))
-    };
-    let mut images = BTreeMap::new();
-    for service in selected(target, &args.services, args.include_deps).await? {
-        if !is_built(&service) && service.pull_policy != "never" {
-            let image = service.image.parse::<ImageRef>();
-            let wrong = |error| {
-                CliError::usage(format!("the image of {} has an invalid name", service.key)).source(&error)
-            };
-            images.insert(service.name.clone(), image.map_err(wrong)?);
+        let is_buildable = builds(&service)
+            || target.services.iter().any(|other| other.image == service.image && builds(other));
+        let is_skipped = is_buildable
+            && (args.ignore_buildable || service.pull_policy == "build" || !is_publishable(&service.image));
+        if is_skipped || service.image.is_empty() || service.pull_policy == "never" {
+            continue;
+        }
+
+        let wrong = |error| {
+            CliError::usage(format!("the image of {} has an invalid name", service.key)).source(&error)
+        };
+        let image = service.image.parse::<ImageRef>().map_err(wrong)?;
+        if is_buildable || args.ignore_pull_failures {
+            optional.push((service.name, image));
+        } else {
+            required.insert(service.name, image);
         }
     }
-    let requests: Vec<BTreeMap<_, _>> = match args.ignore_pull_failures {
-        true => images.into_iter().map(|image| [image].into()).collect(),
-        false => vec![images],
-    };
-    for images in requests {
-        match api.call(PULL, &target.project, &ServiceImages { images }).await.map_err(CliError::from) {
-            Ok(_) if args.quiet => {}
-            Ok(pulled) => pulled
-                .images
-                .iter()
-                .try_for_each(|(name, image)| ui.say(&format!("{}: {image}", target.key(name))))?,
-            Err(error) if args.ignore_pull_failures => ui.say(&format!("warning: {}", error.in_a_line()))?,
+
+    let mut pulled = api.call(PULL, &target.project, &ServiceImages { images: required }).await?.images;
+    for image in optional {
+        match api.call(PULL, &target.project, &ServiceImages { images: [image].into() }).await {
+            Ok(answer) => pulled.extend(answer.images),
+            Err(error) => ui.say(&format!("warning: {}", CliError::from(error).in_a_line()))?,
+        }
+    }
+    if args.quiet {
+        return Ok(());
+    }
+    pulled.iter().try_for_each(|(name, image)| ui.say(&format!("{}: {image}", target.key(name))))
+}
+
+pub(super) async fn push(ui: &mut Ui<'_>, target: &Target<'_>, args: &PushArgs) -> Result<(), CliError> {
+    let mut services = selected(target, &args.services, args.include_deps).await?;
+    services.retain(|service| service.is_built && !service.image.is_empty());
+    if services.is_empty() {
+        return ui.say("no service has both `build` and `image`");
+    }
+
+    let builder = Builder::find().await.filter(|builder| *builder != Builder::Buildctl).ok_or_else(|| {
+        CliError::new(Exit::Failed, "`push` needs Docker, Podman or Buildah on this machine")
+            .hint("a deploy needs no registry: `mill compose up -d` uploads the images")
+    })?;
+    for ServiceSummary { image, .. } in services {
+        let failed = CliError::new(Exit::Failed, format!("{image} can't be pushed"))
+            .hint(format!("run `mill compose build` and `{} login` first", builder.program()));
+        match builder.push(&image, &mut |_| {}).await.map_err(|error| image::with_cause(failed, error)) {
+            Ok(()) if args.quiet => {}
+            Ok(()) => ui.say(&format!("pushed {image}"))?,
+            Err(error) if args.ignore_push_failures => ui.say(&format!("warning: {}", error.in_a_line()))?,
             Err(error) => return Err(error),
         }
     }
@@ -148,6 +202,25 @@ pub(super) async fn build(ui: &mut Ui<'_>, target: &Target<'_>, args: &BuildArgs
     let mut deployment = FileArgs::default().read_compose(files, &names, target.invocation).await?;
     deployment.request.file_images.clear();
     let api = target.invocation.api()?;
-    let builds = PendingBuilds::find(&api, &mut deployment, &image::BuildArgs::forced()).await?;
-    on_stderr(ui, async |ui| builds.run(ui, &api, &mut deployment).await).await
+    let builds = PendingBuilds::find(
+        ui,
+        &api,
+        target.invocation.shell(),
+        &mut deployment,
+        &image::BuildArgs::forced(),
+    )
+    .await?;
+    on_stderr(ui, async |ui| builds.run(ui, &api, &mut deployment).await).await?;
+
+    // The next `up` takes the image that was pulled or built last.
+    let mut images = deployment.request.images;
+    let last = deployment.compose.as_ref().map(|project| &project.model.deployed().images);
+    images.retain(|name, built| {
+        built.registry == CLUSTER_REGISTRY
+            && last.and_then(|it| it.get(name)).is_some_and(|it| it.registry != CLUSTER_REGISTRY)
+    });
+    if !images.is_empty() {
+        api.call(PULL, &target.project, &ServiceImages { images }).await?;
+    }
+    Ok(())
 }

@@ -94,6 +94,7 @@ enum ComposeCommand {
     Ls(list::LsArgs),
     Port(list::PortArgs),
     Pull(images::PullArgs),
+    Push(images::PushArgs),
     Build(images::BuildArgs),
     Config(config::ConfigArgs),
     Convert(convert::ConvertArgs),
@@ -159,6 +160,7 @@ async fn run_on_project(
         ComposeCommand::Ps(args) => list::ps(ui, target, args).await,
         ComposeCommand::Port(args) => list::port(ui, target, args).await,
         ComposeCommand::Pull(args) => images::pull(ui, target, args).await,
+        ComposeCommand::Push(args) => images::push(ui, target, args).await,
         ComposeCommand::Build(args) => Box::pin(images::build(ui, target, args)).await,
         ComposeCommand::Config(_)
         | ComposeCommand::Convert(_)

@@ -146,7 +146,14 @@ async fn begin(
     server_files::confirm(ui, &api, &deployment, &target.invocation.shell().directory, false).await?;
     links::confirm(ui, &api, &deployment, false).await?;
     mounts::warn_of_undeployed(ui, &deployment)?;
-    let builds = PendingBuilds::find(&api, &mut deployment, &args.build.reusing_latest()).await?;
+    let builds = PendingBuilds::find(
+        ui,
+        &api,
+        target.invocation.shell(),
+        &mut deployment,
+        &args.build.reusing_latest(),
+    )
+    .await?;
     builds.run(ui, &api, &mut deployment).await?;
     if !args.no_deps {
         start_dependencies(ui, target, service, args).await?;

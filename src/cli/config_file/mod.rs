@@ -75,7 +75,8 @@ pub(crate) struct Deployment {
     /// The directory that the config's paths are relative to.
     pub(crate) directory: PathBuf,
     /// The services whose image the command line names.
-    overridden: Vec<WorkloadName>,
+    pub(crate) overridden: Vec<WorkloadName>,
+    pub(crate) pull: Pull,
     /// The reason for which the project's state is unknown. It is reported after the file's own errors and warnings.
     lookup_error: Option<CliError>,
     /// The override file that is about to reach a remote cluster, though the command line doesn't name it.
@@ -203,6 +204,7 @@ impl FileArgs {
             directory,
             overridden,
             lookup_error: None,
+            pull: Pull::default(),
             remote_override: None,
             skipped_override: None,
             closed_ports: BTreeSet::new(),

@@ -12,8 +12,9 @@ pub(crate) enum PullPolicy {
     /// Resolve every tag again
     Always,
     /// Resolve only tags that are new to their service
-    #[value(alias = "never")]
     Missing,
+    /// Use only the images that the project or this machine has
+    Never,
     /// Follow each service's `pull_policy`
     Policy,
 }
@@ -26,11 +27,22 @@ pub(crate) struct Pull {
 }
 
 impl Pull {
-    fn keeps(self, pull_policy: &str) -> bool {
+    /// Returns the policy for a service. `Policy` means that neither the option nor the file has one.
+    pub(crate) fn policy(self, pull_policy: &str) -> PullPolicy {
         match (self.option, pull_policy) {
-            (Some(PullPolicy::Always), _) => false,
-            (Some(PullPolicy::Missing), _) | (_, "missing" | "if_not_present" | "never") => true,
-            (_, policy) => policy.is_empty() && self.keeps_by_default,
+            (Some(option), _) if option != PullPolicy::Policy => option,
+            (_, "") => PullPolicy::Policy,
+            (_, "missing" | "if_not_present") => PullPolicy::Missing,
+            (_, "never") => PullPolicy::Never,
+            _ => PullPolicy::Always,
+        }
+    }
+
+    fn keeps(self, pull_policy: &str) -> bool {
+        match self.policy(pull_policy) {
+            PullPolicy::Always => false,
+            PullPolicy::Missing | PullPolicy::Never => true,
+            PullPolicy::Policy => self.keeps_by_default,
         }
     }
 }
@@ -53,6 +65,7 @@ impl Deployment {
 
     /// Pins the images that are kept, and has the cluster resolve the others. It must come before the builds.
     pub(crate) fn choose_images(&mut self, pull: Pull) {
+        self.pull = pull;
         let Some(project) = &self.compose else { return };
         self.request.images.retain(|name, _| self.overridden.contains(name));
         if pull.option != Some(PullPolicy::Always) {

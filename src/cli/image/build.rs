@@ -4,6 +4,7 @@ use clap::Args;
 use mill_api::Api;
 use mill_api::images::{Image, Images};
 use mill_api::plan::{Change, Plan};
+use mill_compose::BuildPolicy;
 use mill_local::builder::{Builder, CHOICE, RemoteBuild};
 
 use mill_model::image::DEFAULT_TAG;
@@ -13,6 +14,7 @@ use mill_model::{ImageRef, ProjectName, Workload};
 use super::copies::await_copies;
 use super::destination::Destination;
 use super::files::PendingFiles;
+use super::local_images::LocalImages;
 use super::order::{self, PlannedBuild};
 use super::push::Upload;
 use super::steps::Steps;
@@ -20,6 +22,7 @@ use super::{local_build, node_build};
 use crate::config_file::Deployment;
 use crate::error::CliError;
 use crate::exit::Exit;
+use crate::shell::Shell;
 use crate::ui::Ui;
 
 /// Stands for an image that is still to be built, in a plan.
@@ -46,7 +49,17 @@ pub(crate) struct BuildArgs {
 impl BuildArgs {
     /// Options that build every image.
     pub(crate) fn forced() -> Self {
-        Self { build: true, ..Self::default() }
+        Self { build: true, reuses_latest: true, ..Self::default() }
+    }
+
+    pub(crate) const fn policy(self) -> BuildPolicy {
+        if self.no_build {
+            BuildPolicy::Never
+        } else if self.reuses_latest && !self.build && !self.registry {
+            BuildPolicy::Missing
+        } else {
+            BuildPolicy::Current
+        }
     }
 
     /// The same options, but the image that was built last is used even though the files have changed, as under Docker.
@@ -58,6 +71,7 @@ impl BuildArgs {
 /// The images that have to be built, or packed from large files.
 pub(crate) struct PendingBuilds {
     files: PendingFiles,
+    local: LocalImages,
     builds: Vec<PlannedBuild>,
     known: Option<Images>,
     to_registry: bool,
@@ -66,7 +80,9 @@ pub(crate) struct PendingBuilds {
 impl PendingBuilds {
     /// Gives a request the images that the cluster has from the same files, and a placeholder for the others.
     pub(crate) async fn find(
+        ui: &mut Ui<'_>,
         api: &Api,
+        shell: &Shell,
         deployment: &mut Deployment,
         args: &BuildArgs,
     ) -> Result<Self, CliError> {
@@ -76,7 +92,8 @@ impl PendingBuilds {
         all.iter_mut()
             .for_each(|build| build.users.retain(|user| !deployment.request.images.contains_key(user)));
         let files = PendingFiles::find(api, deployment).await?;
-        let mut pending = Self { files, builds: vec![], known: None, to_registry: args.registry };
+        let local = Box::pin(LocalImages::find(ui, api, shell, deployment)).await?;
+        let mut pending = Self { files, local, builds: vec![], known: None, to_registry: args.registry };
         if all.iter().all(|build| build.users.is_empty()) {
             return Ok(pending);
         }
@@ -109,6 +126,14 @@ impl PendingBuilds {
             deployment.set_image(&build.users, &same.map_or(unbuilt, |digest| latest.pinned(digest)));
         }
         order::retain_needed(&mut pending.builds);
+        if args.reuses_latest {
+            // Scripts look for the name that Docker Compose gives it.
+            for PlannedBuild { build, .. } in
+                pending.builds.iter_mut().filter(|it| it.build.spec.image.is_none() && !it.is_base)
+            {
+                build.spec.flags.push(("tag", Some(build.default_image.clone())));
+            }
+        }
         if let Some(missing) = pending.builds.first().filter(|_| args.no_build) {
             return Err(CliError::new(
                 Exit::Refused,
@@ -126,6 +151,7 @@ impl PendingBuilds {
     /// Replaces the placeholders in a plan, and the warnings that the cluster lacks their images.
     pub(crate) fn explain(&self, plan: &mut Plan) {
         self.files.explain(plan);
+        self.local.explain(plan);
         let is_built = |name: &_| self.builds.iter().any(|it| it.is_sent && it.build.users.contains(name));
         for service in plan.services.iter_mut().filter(|service| is_built(&service.name)) {
             service.warnings.retain(|warning| !warning.message.starts_with(CLUSTER_REGISTRY));
@@ -144,6 +170,7 @@ impl PendingBuilds {
         deployment: &mut Deployment,
     ) -> Result<(), CliError> {
         self.files.upload(ui, api, deployment).await?;
+        Box::pin(self.local.upload(ui, api, deployment)).await?;
         let Some(known) = self.known else { return Ok(()) };
         if self.builds.is_empty() {
             return Ok(());

@@ -102,7 +102,7 @@ fn build_failed(repository: &Workload, platform: &str, error: BuildError) -> Cli
 }
 
 /// Adds a builder's error with its last lines.
-pub(super) fn with_cause(failed: CliError, error: BuildError) -> CliError {
+pub(crate) fn with_cause(failed: CliError, error: BuildError) -> CliError {
     let mut failed = failed.source(&error);
     if let (BuildError::Failed { lines, .. }, Some(Because { log_tail, .. })) =
         (error, failed.because.last_mut())

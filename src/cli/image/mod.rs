@@ -6,6 +6,7 @@ mod copies;
 mod destination;
 mod files;
 mod local_build;
+mod local_images;
 mod node_build;
 mod order;
 mod push;
@@ -28,6 +29,7 @@ pub(crate) use self::build::{BuildArgs, PendingBuilds};
 use self::copies::await_copies;
 use self::destination::Destination;
 pub(crate) use self::files::PendingFiles;
+pub(crate) use self::local_build::with_cause;
 use self::push::Upload;
 use self::steps::Steps;
 use super::config_file::ProjectHere;
@@ -200,7 +202,7 @@ async fn open(source: &str, platform: &str) -> Result<LocalImage, CliError> {
                 failed().because("it is no file, and no Docker, Podman or Buildah answers here")
             })?;
             LocalImage::from_file(
-                builder.save(name).await.map_err(|error| local_build::with_cause(failed(), error))?,
+                builder.save(name).await.map_err(|error| with_cause(failed(), error))?,
                 platform,
             )
         }

@@ -18,6 +18,7 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
     ("compose ls", &[("mill compose ls --all", "List all projects.")]),
     ("compose port", &[("mill compose port web 80", "Show where port 80 of web is published.")]),
     ("compose pull", &[("mill compose pull web", "Have the next `up` use the newest image of web.")]),
+    ("compose push", &[("mill compose push web", "Push the built image of web to its registry.")]),
     ("compose build", &[("mill compose build --no-cache web", "Rebuild the image of web.")]),
     ("compose version", &[("mill compose version --short", "Print only the version number.")]),
 ];

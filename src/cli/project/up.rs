@@ -18,7 +18,7 @@ use crate::compose::{deployed_spec, identity};
 use crate::config_file::{Deployment, FileArgs, Format};
 use crate::error::CliError;
 use crate::follow;
-use crate::image::PendingBuilds;
+use crate::image::{BuildArgs, PendingBuilds};
 use crate::invocation::Invocation;
 use crate::ui::Ui;
 
@@ -52,6 +52,7 @@ impl Up<'_> {
         self.options.change(&mut format)?;
         if let Format::Compose(files) = &mut format {
             files.proposes_choices = self.proposes_choices(ui);
+            files.request.builds = self.build().policy();
         }
         let mut deployment = self.file.read_format(format, &self.options.services, self.invocation).await?;
         self.options.apply(&mut deployment, self.is_compose());
@@ -111,8 +112,8 @@ impl Up<'_> {
         self.check_files(ui, api, deployment).await?;
         let deployed_commit = add_commit_and_revision(api, deployment).await?;
         let older_commit = changes::older_commit(deployment, deployed_commit.as_ref()).await;
-        let build = if self.is_compose() { self.options.build.reusing_latest() } else { self.options.build };
-        let builds = PendingBuilds::find(api, deployment, &build).await?;
+
+        let builds = PendingBuilds::find(ui, api, self.invocation.shell(), deployment, &self.build()).await?;
 
         let mut proposal = Proposal::default();
         if self.proposes_choices(ui) {
@@ -222,6 +223,10 @@ impl Up<'_> {
 
     fn reads_default_env_file(&self) -> bool {
         matches!(&self.format, Format::Compose(files) if files.request.env_files.is_empty())
+    }
+
+    const fn build(&self) -> BuildArgs {
+        if self.is_compose() { self.options.build.reusing_latest() } else { self.options.build }
     }
 
     const fn is_compose(&self) -> bool {

@@ -10,7 +10,7 @@ use mill_model::{BuildSpec, SecretBox, WorkloadName};
 use super::page::Line;
 use super::{Converter, Workload, names, unsupported};
 use crate::tree::Node;
-use crate::{hook_owner, paths};
+use crate::{BuildPolicy, hook_owner, paths};
 
 /// An image that is built on this machine.
 #[derive(Debug, Clone)]
@@ -109,7 +109,7 @@ impl<'a> Converter<'a> {
     }
 
     fn add_build(&mut self, (name, service): (&str, &Node), build: &Node, user: &str) {
-        let default_image = format!("{}-{name}", self.model.name);
+        let default_image = self.model.docker_image(name);
         // A name that can't be one is refused with the config.
         let Some((name, user)) =
             names::of(name).parse::<WorkloadName>().ok().zip(names::of(user).parse().ok())
@@ -136,7 +136,9 @@ impl<'a> Converter<'a> {
             image: Some(service.text_at("image").to_owned()).filter(|image| !image.is_empty()),
             context,
         };
-        self.check_dockerfile(&spec, build);
+        if self.model.builds == BuildPolicy::Current || !self.model.deployed.built.contains(&name) {
+            self.check_dockerfile(&spec, build);
+        }
         self.further_flags(build, &mut spec);
         self.builds.push(Build { name, users: vec![user], spec, default_image });
     }
@@ -167,10 +169,17 @@ impl<'a> Converter<'a> {
             add("allow", "security.insecure".to_owned());
         }
         for (name, node) in build.entries("additional_contexts") {
-            if node.text().starts_with("service:") {
-                let problem = unsupported(node.span, "a service can't be a context")
-                    .because("Mill builds one image after the other");
-                self.error(problem.hint("give that service an `image`, and write `FROM` with that name"));
+            if let Some(service) = node.text().strip_prefix("service:") {
+                if self.model.all_services().all(|(key, _)| key != service) {
+                    let problem = RawDiagnostic::new(
+                        Code::UndefinedName,
+                        node.span,
+                        format!("there is no service {}", quote(service)),
+                    );
+                    self.error(problem.hint("define it, or correct its name"));
+                }
+                add("build-context", format!("{name}=docker-image://{}", self.model.docker_image(service)));
+                continue;
             }
             let local = || paths::to_text(&paths::absolute(node.text(), &self.model.directory));
             add(

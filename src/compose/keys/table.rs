@@ -124,7 +124,7 @@ pub(crate) const KEYS: &[Key] = keys! {
         "devices" Maps(Form(device)), Honoured("Either a device at the same path with all permissions, or a CDI kind. An admin must deploy devices first.");
         "gpus" Maps(Form(gpus)), Honoured("NVIDIA GPUs through CDI, for the service's exclusive use. `all` means one GPU.");
         "platform" Text, Honoured("Each node pulls the image for its own CPU architecture. Operating systems other than Linux are errors.");
-        "pull_policy" Text, Honoured("`missing` and `never` keep the image that was last pulled or deployed. Any policy except `build` and `never` pulls `image` instead of building it.");
+        "pull_policy" Text, Honoured("`missing` and `never` keep the image that was last pulled or deployed. Without one, `never` needs a [local image](#local-images). Any policy except `build` and `never` pulls `image` instead of building it.");
         "labels" Pairs, Honoured("Host labels of Traefik can [become routes](#dockers-socket). Other labels are ignored.");
         "logging" Map(No), SAME;
         "x-mill" Any, Honoured("See [The `x-mill` extension](#the-x-mill-extension).");
@@ -164,7 +164,7 @@ pub(crate) const KEYS: &[Key] = keys! {
         "provenance sbom" Text, Warning("the cluster stores no attestations", "build and push the image with `docker buildx`");
         "platforms" Texts, Honoured("The image is built for the architecture of the node that receives the deploy.");
         "args labels ssh" Pairs, SAME;
-        "additional_contexts" Pairs, Honoured("`service:` is an error.");
+        "additional_contexts" Pairs, SAME;
         "cache_from cache_to tags entitlements no_cache_filter" Texts, SAME;
         "no_cache pull privileged" Flag, SAME;
         "shm_size" Size, SAME;

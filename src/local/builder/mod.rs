@@ -7,6 +7,7 @@ mod export;
 pub(crate) mod ignore;
 mod remote;
 mod source;
+mod store;
 #[cfg(test)]
 mod tests;
 
@@ -26,6 +27,7 @@ pub use self::bases::base_images;
 pub use self::export::BuilderImage;
 pub use self::remote::{RemoteBuild, RemoteBuildError};
 pub use self::source::source_digest;
+pub use self::store::{ImageOrigin, StoredImage};
 use crate::image::{ArchiveError, temporary_file};
 
 /// The variable that names the builder to use.
@@ -153,7 +155,15 @@ impl Builder {
                 .await;
         }
         self.run_build(build, &[], None, heard).await?;
-        self.run(Command::new(self.program()).args(["push", "--", build.name]), None, heard).await
+        self.push(build.name, heard).await
+    }
+
+    /// Pushes an image of its store to the registry of its name.
+    ///
+    /// # Errors
+    /// The store lacks it, or the registry refuses it.
+    pub async fn push(self, name: &str, heard: &mut dyn FnMut(&str)) -> Result<(), BuildError> {
+        self.run(Command::new(self.program()).args(["push", "--", name]), None, heard).await
     }
 
     /// Returns the archive of an image in the builder's own store.

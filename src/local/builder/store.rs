@@ -1,0 +1,89 @@
+//! Looks up images in the store of this machine's Docker or Podman.
+
+use std::process::Stdio;
+use std::time::Duration;
+
+use mill_model::{Digest, ImageRef};
+use tokio::process::Command;
+
+use super::Builder;
+
+/// An engine answers within milliseconds, and a registry within seconds. One that hangs must not hold up a deploy.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The words by which Docker says that a registry lacks an image. Docker Hub denies access to a repository that doesn't exist.
+const NOT_FOUND: [&str; 5] = ["no such manifest", "manifest unknown", "not found", "denied", "unauthorized"];
+
+/// An image in the store.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StoredImage {
+    pub id: Digest,
+    pub origin: ImageOrigin,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ImageOrigin {
+    /// It was built, tagged or loaded here, and not pushed.
+    Local,
+    Registry,
+    /// Docker's containerd store gives every image a digest.
+    Unknown,
+}
+
+impl Builder {
+    /// `None` if the store lacks the image, or there is no store. `path` is the value of `PATH`.
+    pub async fn stored_image(self, name: &str, path: &str) -> Option<StoredImage> {
+        let format = "--format={{.Id}}{{range .RepoDigests}} {{.}}{{end}}";
+        let output = self.query(&["image", "inspect", format, "--", name], path).await?;
+        parse(&name.parse().ok()?, str::from_utf8(&output.stdout).ok()?)
+    }
+
+    /// Returns true if the registry says that it doesn't have this image.
+    pub async fn is_unpublished(self, image: &ImageRef, path: &str) -> bool {
+        let output = self.query(&["manifest", "inspect", "--", &image.untagged().to_string()], path).await;
+        output.is_some_and(|output| {
+            !output.status.success()
+                && NOT_FOUND.iter().any(|words| String::from_utf8_lossy(&output.stderr).contains(words))
+        })
+    }
+
+    async fn query(self, arguments: &[&str], path: &str) -> Option<std::process::Output> {
+        let mut command = Command::new(self.program());
+        command.args(arguments).env("PATH", path).stdin(Stdio::null()).kill_on_drop(true);
+        tokio::time::timeout(TIMEOUT, command.output()).await.ok()?.ok()
+    }
+}
+
+fn parse(name: &ImageRef, output: &str) -> Option<StoredImage> {
+    let mut words = output.split_whitespace();
+    let id: Digest = format!("sha256:{}", words.next()?.trim_start_matches("sha256:")).parse().ok()?;
+    let mut digests = words.filter_map(|word| word.parse::<ImageRef>().ok());
+    let origin = match digests.find(|it| it.registry == name.registry && it.repository == name.repository) {
+        None => ImageOrigin::Local,
+        Some(same) if same.digest.as_ref() == Some(&id) => ImageOrigin::Unknown,
+        Some(_) => ImageOrigin::Registry,
+    };
+    Some(StoredImage { id, origin })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn image_is_local_without_a_digest_of_its_own_repository() {
+        let [id, other] = ["1", "2"].map(|digit| format!("sha256:{}", digit.repeat(64)));
+        for (digests, origin) in [
+            (String::new(), ImageOrigin::Local),
+            (format!("nginx@{other} localhost/myapp@{other}"), ImageOrigin::Local),
+            (format!("docker.io/library/myapp@{other}"), ImageOrigin::Registry),
+            (format!("myapp@{id}"), ImageOrigin::Unknown),
+        ] {
+            assert_eq!(
+                parse(&"myapp".parse().unwrap(), &format!("{id} {digests}\n")).unwrap().origin,
+                origin,
+                "{digests}"
+            );
+        }
+    }
+}
