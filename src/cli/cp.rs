@@ -1,11 +1,12 @@
 //! Implements the `mill cp` command.
 
-use std::io::{self, IsTerminal as _};
+use std::io::{self, IsTerminal as _, Seek as _};
 use std::path::{Path, is_separator};
 
 use clap::Args;
 use mill_api::Api;
 use mill_api::archives::{COPY, CopyQuery};
+use mill_local::image::temporary_file;
 use mill_local::tree::{self, Ownership, archive};
 use tokio::sync::mpsc;
 
@@ -49,7 +50,16 @@ pub(super) struct CopyPaths {
 
 pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &CpArgs) -> Result<(), CliError> {
     let api = &invocation.api()?;
-    copy(ui, api, &args.paths, async |name| args.project.qualify(api, invocation, name).await).await
+    let find = async |name: &str| {
+        Ok(Replicas { first: args.project.qualify(api, invocation, name).await?, others: vec![] })
+    };
+    copy(ui, api, &args.paths, find).await
+}
+
+/// The containers that a name stands for. Files are copied from the first, and to all.
+pub(super) struct Replicas {
+    pub(super) first: String,
+    pub(super) others: Vec<String>,
 }
 
 /// `find` turns the name before the colon into one that the cluster finds.
@@ -57,7 +67,7 @@ pub(super) async fn copy(
     ui: &mut Ui<'_>,
     api: &Api,
     args: &CopyPaths,
-    find: impl AsyncFn(&str) -> Result<String, CliError>,
+    find: impl AsyncFn(&str) -> Result<Replicas, CliError>,
 ) -> Result<(), CliError> {
     let contents = args
         .source
@@ -69,10 +79,10 @@ pub(super) async fn copy(
         |path: &str, upload| CopyQuery { path: path.to_owned(), upload, contents, keep_owners: args.archive };
     match (in_container(&args.source), in_container(&args.destination)) {
         (Some((name, path)), None) if args.destination == "-" => {
-            print(ui, api, &find(name).await?, &query(path, false)).await
+            print(ui, api, &find(name).await?.first, &query(path, false)).await
         }
         (Some((name, path)), None) => {
-            download(api, &find(name).await?, &query(path, false), &args.destination).await
+            download(api, &find(name).await?.first, &query(path, false), &args.destination).await
         }
         (None, Some((name, path))) if args.source == "-" => {
             upload(api, &find(name).await?, &query(&format!("{path}/"), true), &args.source).await
@@ -90,17 +100,26 @@ fn in_container(side: &str) -> Option<(&str, &str)> {
     if is_local { None } else { side.split_once(':') }
 }
 
-async fn upload(api: &Api, name: &str, query: &CopyQuery, source: &str) -> Result<(), CliError> {
-    let parts = match source {
-        "-" => archive::read(io::stdin()),
-        _ => archive::pack(tree::local_source(Path::new(source)).map_err(failed(source, "read"))?),
-    };
-    api.archive(COPY, &name.to_owned(), query)
-        .await?
-        .send(parts)
-        .await?
-        .map(drop)
-        .map_err(failed(source, "read"))
+async fn upload(api: &Api, replicas: &Replicas, query: &CopyQuery, source: &str) -> Result<(), CliError> {
+    let mut spooled = None;
+    if source == "-" && !replicas.others.is_empty() {
+        let mut file = temporary_file().map_err(io::Error::other).map_err(failed(source, "read"))?;
+        io::copy(&mut io::stdin(), &mut file).map_err(failed(source, "read"))?;
+        spooled = Some(file);
+    }
+
+    for name in [&replicas.first].into_iter().chain(&replicas.others) {
+        let parts = match &mut spooled {
+            Some(file) => {
+                file.rewind()?;
+                archive::read(file.try_clone()?)
+            }
+            None if source == "-" => archive::read(io::stdin()),
+            None => archive::pack(tree::local_source(Path::new(source)).map_err(failed(source, "read"))?),
+        };
+        api.archive(COPY, name, query).await?.send(parts).await?.map_err(failed(source, "read"))?;
+    }
+    Ok(())
 }
 
 async fn download(api: &Api, name: &str, query: &CopyQuery, destination: &str) -> Result<(), CliError> {

@@ -1,8 +1,8 @@
 //! Implements the `mill port-forward` command.
 
+use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::pin::pin;
 use std::str::FromStr;
 
 use bytes::{Buf as _, BytesMut};
@@ -92,19 +92,30 @@ pub(crate) async fn run(
         let line = Forwarding { listen: listener.local_addr()?, name: &name, port: *port };
         ui.line(&line, |line, _| format!("{} leads to port {port} of {name}", line.listen))?;
     }
-    let (mut connections, mut interrupted) = (FuturesUnordered::new(), pin!(interrupted()));
+    let report = |error: CliError| ui.say(&format!("a connection failed: {}", error.in_a_line()));
+    tokio::select! {
+        Err(error) = serve(api, &name, &listeners, report) => Err(error),
+        () = interrupted() => Ok(()),
+    }
+}
+
+/// Forwards the connections of at least one listener, each to its port.
+pub(crate) async fn serve(
+    api: &Api,
+    name: &str,
+    listeners: &[(TcpListener, u16)],
+    mut report: impl FnMut(CliError) -> Result<(), CliError>,
+) -> Result<Infallible, CliError> {
+    let mut connections = FuturesUnordered::new();
     loop {
         let accepts =
             listeners.iter().map(|(listener, port)| Box::pin(async { (listener.accept().await, *port) }));
         tokio::select! {
             // Further connections wait in the kernel's queue.
             ((accepted, port), ..) = select_all(accepts), if connections.len() < EXEC_SESSIONS_MAX => {
-                connections.push(carry(api, &name, port, accepted?.0));
+                connections.push(carry(api, name, port, accepted?.0));
             }
-            Some(ended) = connections.next() => if let Err(error) = ended {
-                ui.say(&format!("a connection failed: {}", error.in_a_line()))?;
-            },
-            () = &mut interrupted => return Ok(()),
+            Some(ended) = connections.next() => ended.or_else(&mut report)?,
         }
     }
 }

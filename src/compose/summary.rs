@@ -20,6 +20,8 @@ pub struct ServiceSummary {
     pub dependencies: Vec<Dependency>,
     pub replicas: u32,
     pub is_built: bool,
+    /// False for `attach: false`.
+    pub is_attached: bool,
     /// The values of these keys. Empty if they are unset.
     pub image: String,
     pub pull_policy: String,
@@ -32,6 +34,7 @@ pub struct Dependency {
     pub key: String,
     /// True for `condition: service_healthy`.
     pub must_be_healthy: bool,
+    pub is_required: bool,
 }
 
 impl Model {
@@ -55,6 +58,7 @@ impl Model {
         let dependency = |(key, node): (&str, &Node)| Dependency {
             key: key.to_owned(),
             must_be_healthy: node.text_at("condition") == "service_healthy",
+            is_required: node.text_at("required") != "false",
         };
         let replicas = service.get("deploy.replicas").or(service.get("scale"));
         Some(ServiceSummary {
@@ -69,6 +73,7 @@ impl Model {
                 .collect(),
             replicas: replicas.and_then(|count| count.text().parse().ok()).unwrap_or(1),
             is_built: service.get("build").is_some(),
+            is_attached: service.text_at("attach") != "false",
             image: service.text_at("image").to_owned(),
             pull_policy: service.text_at("pull_policy").to_owned(),
             container_name: service.text_at("container_name").to_owned(),

@@ -5,12 +5,13 @@ use std::collections::BTreeSet;
 use clap::Args;
 use mill_api::Api;
 use mill_api::services::Service;
+use mill_compose::hook_owner;
 use mill_model::compose::DeployedProject;
 use mill_model::names::VolumeName;
 use mill_model::{VolumeId, WorkloadName};
 
-use super::containers::{Containers, state};
-use super::{Target, on_stderr};
+use super::containers::{Containers, service_of, state};
+use super::{Target, on_stderr, one_offs};
 use crate::error::CliError;
 use crate::project::down::{Down, volumes_of};
 use crate::stop::GraceOption;
@@ -74,9 +75,14 @@ pub(super) async fn down(ui: &mut Ui<'_>, target: &Target<'_>, args: &DownArgs) 
             named.push(service.key.clone());
         }
     }
+    let removes_orphans = args.remove_orphans || target.is_set("COMPOSE_REMOVE_ORPHANS");
     let all = names(&target.all_deployed(&api).await?);
     let mut removed = names(&target.deployed(&api, &named).await?);
-    removed.extend(all.iter().filter(|name| args.remove_orphans && target.summary(name).is_none()).cloned());
+    removed.extend(
+        all.iter()
+            .filter(|name| removes_orphans && !target.services.is_empty() && target.summary(name).is_none())
+            .cloned(),
+    );
     // The names of volumes follow from the project's state, which the removal changes.
     let volumes =
         if args.volumes { own_volumes(ui, &api, target, &named, &(&all - &removed)).await? } else { vec![] };
@@ -88,6 +94,12 @@ pub(super) async fn down(ui: &mut Ui<'_>, target: &Target<'_>, args: &DownArgs) 
         grace: args.grace.get(),
     };
     down.confirm_outage(ui, target.invocation, args.yes).await?;
+    if removes_orphans {
+        let named = target.names(&named)?;
+        let mut left = Containers::of(&api, &target.project).await?.one_offs;
+        left.retain(|alloc| named.is_empty() || named.contains(service_of(alloc)));
+        one_offs::remove(ui, &api, target, &left, down.grace).await?;
+    }
     on_stderr(ui, async |ui| down.run(ui, &api).await).await
 }
 
@@ -159,7 +171,9 @@ pub(super) async fn rm(ui: &mut Ui<'_>, target: &Target<'_>, args: &RmArgs) -> R
     let containers = Containers::of(&api, &target.project).await?.current;
     let mut services = target.deployed(&api, &args.services).await?;
     services.retain(|service| {
-        args.stop || containers.iter().all(|it| it.workload != service.workload || state(it) == "exited")
+        let name = service.workload.name.as_str();
+        let owner = hook_owner(name).unwrap_or(name);
+        args.stop || containers.iter().all(|it| it.workload.name.as_str() != owner || state(it) == "exited")
     });
     let services = names(&services);
     if services.is_empty() {

@@ -184,7 +184,8 @@ pub(super) async fn build(ui: &mut Ui<'_>, target: &Target<'_>, args: &BuildArgs
     if services.is_empty() {
         return ui.say("no services to build");
     }
-    let mut build = Map::from_iter([("args".to_owned(), json!(variables(&args.build_arg)))]);
+    let mut build =
+        Map::from_iter([("args".to_owned(), json!(variables(&target.assignments(&args.build_arg))))]);
     build.extend(
         [("no_cache", args.no_cache), ("pull", args.pull)]
             .into_iter()

@@ -7,8 +7,8 @@ use mill_api::Api;
 use mill_api::logs::LogQuery;
 
 use super::Target;
-use super::containers::Containers;
-use crate::cp::{self, CopyPaths};
+use super::containers::{Containers, service_of, state};
+use crate::cp::{self, CopyPaths, Replicas};
 use crate::error::CliError;
 use crate::exec::{self, ExecOptions};
 use crate::logs::{self, End, LogOptions, Selection};
@@ -26,6 +26,10 @@ pub(super) struct ExecArgs {
     #[arg(long, value_name = "N")]
     index: Option<NonZeroU32>,
 
+    /// Run the command in the background, and discard its output
+    #[arg(short, long)]
+    detach: bool,
+
     #[command(flatten)]
     options: ExecOptions,
 }
@@ -36,7 +40,7 @@ pub(super) struct CpArgs {
     #[command(flatten)]
     paths: CopyPaths,
 
-    /// Replica to use, counted from 1 (default: the first that runs)
+    /// Replica to use, counted from 1 (default: copy to all that run, and from the first)
     #[arg(long, value_name = "N")]
     index: Option<NonZeroU32>,
 }
@@ -66,15 +70,40 @@ pub(super) fn service_and_command(words: &[String]) -> (&str, &[String]) {
 }
 
 pub(super) async fn exec(target: &Target<'_>, args: &ExecArgs) -> Result<(), CliError> {
-    let (api, (service, command)) = (target.invocation.api()?, service_and_command(&args.words));
-    let replica = workload::replica(&api, &target.workload(service)?, args.index).await?;
-    exec::run_in(&api, replica.as_str(), command, &args.options).await
+    let api = target.invocation.api()?;
+    let (service, command) = service_and_command(&args.words);
+    let service = target.workload(service)?;
+    let container = match workload::replica(&api, &service, args.index).await {
+        Err(error) if args.index.is_none() => {
+            let mut one_offs = Containers::of(&api, &target.project).await?.one_offs.into_iter();
+            one_offs
+                .find(|alloc| *service_of(alloc) == service.name && state(alloc) == "running")
+                .ok_or(error)?
+                .id
+        }
+        replica => replica?,
+    };
+
+    let mut options = args.options.clone();
+    options.env = target.assignments(&options.env);
+    if args.detach {
+        return exec::start_in(&api, container.as_str(), command, &options).await;
+    }
+    exec::run_in(&api, container.as_str(), command, &options).await
 }
 
 pub(super) async fn cp(ui: &mut Ui<'_>, target: &Target<'_>, args: &CpArgs) -> Result<(), CliError> {
     let api = &target.invocation.api()?;
-    let find =
-        async |name: &str| Ok(workload::replica(api, &target.workload(name)?, args.index).await?.to_string());
+    let find = async |name: &str| {
+        let service = target.workload(name)?;
+        let first = workload::replica(api, &service, args.index).await?;
+        let mut others = if args.index.is_none() { workload::running(api, &service).await? } else { vec![] };
+        others.retain(|alloc| alloc.id != first);
+        Ok(Replicas {
+            first: first.to_string(),
+            others: others.iter().map(|alloc| alloc.id.to_string()).collect(),
+        })
+    };
     cp::copy(ui, api, &args.paths, find).await
 }
 

@@ -4,24 +4,21 @@ use std::collections::BTreeSet;
 use std::num::{NonZeroU16, NonZeroU32};
 
 use clap::Args;
-use mill_api::allocs::Alloc;
-use mill_config::interpolate;
-use mill_model::{Phase, ProjectName, ProjectSpec, Timestamp};
+use mill_compose::hook_owner;
+use mill_model::{ProjectName, WorkloadName};
 use serde_json::{Value, json};
 
-use super::containers::{Containers, address, deployed_spec, exit_code, published, state};
+use super::containers::{Containers, address, deployed_spec, published, service_of, state};
+use super::rows::Rows;
 use super::{Target, template};
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::invocation::Invocation;
-use crate::ui::{Ui, age, image};
+use crate::ui::Ui;
 
 const PS_TABLE: &str =
     "{{.Name}}\t{{.Image}}\t{{.Command}}\t{{.Service}}\t{{.RunningFor}}\t{{.Status}}\t{{.Ports}}";
 const LS_TABLE: &str = "{{.Name}}\t{{.Status}}\t{{.ConfigFiles}}";
-
-/// Characters of a command that a row shows, as in Docker's.
-const COMMAND_CHARS: usize = 20;
 
 /// List the project's containers
 ///
@@ -110,19 +107,31 @@ pub(crate) async fn list_containers(
 }
 
 pub(super) async fn ps(ui: &mut Ui<'_>, target: &Target<'_>, args: &PsArgs) -> Result<(), CliError> {
-    let named: Vec<_> = args.named.iter().map(|name| target.workload(name)).collect::<Result<_, _>>()?;
-    let Containers { spec, mut current, .. } =
+    let named = target.names(&args.named)?;
+    let Containers { spec, mut current, one_offs, created, .. } =
         Containers::of(&target.invocation.api()?, &target.project).await?;
+    if args.all {
+        current.extend(one_offs);
+    }
     let states: Vec<&str> = args.status.iter().chain(&args.filter).map(String::as_str).collect();
-    current.retain(|alloc| {
-        let is_listed = match states.as_slice() {
-            [] => args.all || matches!(state(alloc), "running" | "restarting"),
-            states => states.contains(&state(alloc)),
+    let is_listed = |service: &WorkloadName, state: &str| {
+        let has_state = match states.as_slice() {
+            [] => args.all || matches!(state, "running" | "restarting"),
+            states => states.contains(&state),
         };
-        is_listed && (named.is_empty() || named.contains(&alloc.workload))
-    });
-    let row = |alloc: &Alloc| row(target, spec.as_ref(), alloc, ui.data_terminal.now, args.no_trunc);
-    let mut rows: Vec<Value> = current.iter().map(row).collect();
+        has_state && (named.contains(service) || named.is_empty() && hook_owner(service.as_str()).is_none())
+    };
+
+    let table = Rows { target, spec: spec.as_ref(), now: ui.data_terminal.now, is_whole: args.no_trunc };
+    let mut rows: Vec<Value> = current
+        .iter()
+        .filter(|alloc| is_listed(service_of(alloc), state(alloc)))
+        .map(|alloc| table.of_container(alloc))
+        .collect();
+    rows.extend(
+        created.iter().filter(|name| is_listed(name, "created")).map(|name| table.of_definition(name)),
+    );
+    rows.sort_by_key(|row| row.get("Service").map(Value::to_string));
     let format = if args.quiet {
         "{{.ID}}"
     } else if args.services {
@@ -134,78 +143,6 @@ pub(super) async fn ps(ui: &mut Ui<'_>, target: &Target<'_>, args: &PsArgs) -> R
         &args.format
     };
     Ok(write!(ui.data, "{}", template::render(format, PS_TABLE, &rows)?)?)
-}
-
-/// Returns a container's fields, named as by Docker.
-fn row(
-    target: &Target<'_>,
-    spec: Option<&ProjectSpec>,
-    alloc: &Alloc,
-    now: Timestamp,
-    is_whole: bool,
-) -> Value {
-    let own = &alloc.workload.name;
-    let key = target.key(own);
-    let named = target.summary(own).map(|it| it.container_name.clone()).filter(|name| !name.is_empty());
-    let name = named.unwrap_or_else(|| format!("{}-{key}-{}", target.spelling, alloc.index + 1));
-    let container = spec
-        .into_iter()
-        .flat_map(ProjectSpec::workloads)
-        .find(|(name, ..)| *name == own)
-        .map(|(_, it, _)| it);
-    let service = spec.and_then(|spec| spec.service(own));
-    let words = container.into_iter().flat_map(|it| it.entrypoint.iter().chain(&it.command).flatten());
-    let command = words.map(interpolate::write).collect::<Vec<_>>().join(" ");
-    let command: String = command.chars().take(if is_whole { usize::MAX } else { COMMAND_CHARS }).collect();
-    let health = match alloc.phase {
-        _ if service.is_none_or(|service| service.health.is_none()) => "",
-        Phase::Running => "starting",
-        Phase::Healthy => "healthy",
-        Phase::Unhealthy => "unhealthy",
-        _ => "",
-    };
-    let ports = service.filter(|_| state(alloc) == "running").map(published).unwrap_or_default();
-    let ports: Vec<_> =
-        ports.iter().flat_map(|range| range.ports().map(|(at, port)| (address(range), at, port))).collect();
-    let publishers = ports.iter().map(|(url, at, port)| {
-        json!({"URL": url, "TargetPort": port, "PublishedPort": at.number, "Protocol": at.protocol.to_string()})
-    });
-    let listed = ports.iter().map(|(url, at, port)| format!("{url}:{}->{port}/{}", at.number, at.protocol));
-    json!({
-        "ID": alloc.id,
-        "Name": name,
-        "Names": name,
-        "Project": target.spelling,
-        "Service": key,
-        "Node": alloc.node,
-        "Image": container.map(|it| image(&it.image)).unwrap_or_default(),
-        "Command": format!("{command:?}"),
-        "CreatedAt": alloc.created_at.to_string(),
-        "RunningFor": age(alloc.created_at, now),
-        "State": state(alloc),
-        "Status": status(alloc, health, now),
-        "Health": health,
-        "ExitCode": if state(alloc) == "running" { 0 } else { exit_code(alloc) },
-        "Ports": listed.collect::<Vec<_>>().join(", "),
-        "Publishers": publishers.collect::<Vec<_>>(),
-    })
-}
-
-/// `Up 5m (healthy)`
-fn status(alloc: &Alloc, health: &str, now: Timestamp) -> String {
-    let ago = age(alloc.since, now);
-    let health = match health {
-        "" => String::new(),
-        "starting" => " (health: starting)".to_owned(),
-        health => format!(" ({health})"),
-    };
-    match state(alloc) {
-        "running" => format!("Up {}{health}", ago.strip_suffix(" ago").unwrap_or("0s")),
-        "restarting" => format!("Restarting ({}) {ago}", exit_code(alloc)),
-        "exited" => format!("Exited ({}) {ago}", exit_code(alloc)),
-        "created" => "Created".to_owned(),
-        _ => format!("Dead: {} is down", alloc.node),
-    }
 }
 
 pub(super) async fn ls(ui: &mut Ui<'_>, invocation: &Invocation, args: &LsArgs) -> Result<(), CliError> {
@@ -254,6 +191,6 @@ pub(super) async fn port(ui: &mut Ui<'_>, target: &Target<'_>, args: &PortArgs) 
         Exit::Failed,
         format!("{workload} doesn't publish port {}/{}", args.port, args.protocol),
     )
-    .because("Mill publishes a port only if `ports` gives its number on the host")
+    .because("a port without a number on the host is published only if `mill compose` has created the service with it")
     .hint(format!("`mill port-forward {workload} :{}` reaches it from this machine", args.port)))
 }

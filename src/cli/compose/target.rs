@@ -1,16 +1,17 @@
 //! Finds the project and the services that a `mill compose` command means.
 
 use mill_api::Api;
-use mill_api::allocs::WorkloadKind;
+use mill_api::allocs::{Alloc, WorkloadKind};
 use mill_api::names::{closest, in_mill};
 use mill_api::services::Service;
-use mill_compose::ServiceSummary;
+use mill_compose::{ServiceSummary, Variables, hook_owner};
 use mill_model::{ProjectName, Workload, WorkloadName};
 
 use super::{ComposeFiles, identity};
-use crate::config_file::{ComposeChanges, Deployment, FileArgs, SourceArgs};
+use crate::config_file::SourceArgs;
 use crate::error::CliError;
 use crate::invocation::Invocation;
+use crate::names::parse_project;
 use crate::ui::Ui;
 
 pub(super) struct Target<'a> {
@@ -24,17 +25,23 @@ pub(super) struct Target<'a> {
     pub(super) services: Vec<ServiceSummary>,
     /// True if only `-p` names the project. The command then means all of its services, whichever file is here.
     pub(super) is_whole: bool,
+    /// The variables of the shell and of `.env`.
+    pub(super) variables: Variables,
 }
 
 impl<'a> Target<'a> {
     pub(super) fn find(source: &SourceArgs, invocation: &'a Invocation) -> Result<Self, CliError> {
         let is_whole = source.project().is_some() && !source.names_files();
-        if let Some(project) =
-            source.project().filter(|_| is_whole && source.compose(invocation).first().is_none())
+        let named = source.compose(invocation);
+        if named.first().is_none()
+            && let Some(spelling) =
+                named.request.project.or_else(|| invocation.shell().variable("COMPOSE_PROJECT_NAME"))
         {
-            let spelling = source.compose(invocation).request.project.unwrap_or_default();
-            return Ok(Self { spelling, ..Self::without_files(project.clone(), invocation) });
+            let project = parse_project(&spelling)
+                .map_err(|reason| CliError::usage("COMPOSE_PROJECT_NAME is invalid").because(reason))?;
+            return Ok(Self { spelling, ..Self::without_files(project, invocation) });
         }
+
         let mut files = source.compose_files(invocation)?;
         files.request.has_docker_defaults = true;
         let model = files.read()?;
@@ -46,6 +53,7 @@ impl<'a> Target<'a> {
             project,
             spelling: model.origin().name,
             services: model.summaries(),
+            variables: model.variables().clone(),
             files: Some(files),
             is_whole,
         })
@@ -66,6 +74,7 @@ impl<'a> Target<'a> {
             project,
             files: None,
             services: vec![],
+            variables: invocation.shell().variables.clone(),
             is_whole: true,
         }
     }
@@ -74,18 +83,6 @@ impl<'a> Target<'a> {
         self.files.clone().ok_or_else(|| {
             CliError::usage("there is no Compose file here or above").hint("`-f FILE` names one")
         })
-    }
-
-    /// Reads the named services with their dependencies, or all of the active profiles.
-    pub(super) async fn deployment(
-        &self,
-        file: &FileArgs,
-        services: &[String],
-        changes: &ComposeChanges,
-    ) -> Result<Deployment, CliError> {
-        let mut files = self.files()?;
-        files.change(changes);
-        file.read_compose(files, services, self.invocation).await
     }
 
     /// Keeps a command from stopping another project that has the same name in the cluster.
@@ -114,12 +111,50 @@ impl<'a> Target<'a> {
         self.summary(name).map_or(name.as_str(), |service| &service.key)
     }
 
+    /// Returns the name that Docker Compose gives a replica.
+    pub(super) fn replica_name(&self, service: &WorkloadName, index: u32) -> String {
+        let named = self.summary(service).map(|it| it.container_name.clone()).filter(|name| !name.is_empty());
+        named.unwrap_or_else(|| format!("{}-{}-{}", self.spelling, self.key(service), index + 1))
+    }
+
+    pub(super) fn container_name(&self, alloc: &Alloc) -> String {
+        match &alloc.one_off {
+            Some(it) if alloc.workload.name.as_str().strip_suffix("-run") == Some(it.service.as_str()) => {
+                format!("{}-{}", self.spelling, alloc.id)
+            }
+            Some(_) => alloc.workload.name.to_string(),
+            None => self.replica_name(&alloc.workload.name, alloc.index),
+        }
+    }
+
+    /// Returns the names in Mill of the services on a command line.
+    pub(super) fn names(&self, services: &[String]) -> Result<Vec<WorkloadName>, CliError> {
+        services.iter().map(|name| Ok(self.workload(name)?.name)).collect()
+    }
+
+    /// Returns true if a variable such as `COMPOSE_REMOVE_ORPHANS` is on.
+    pub(super) fn is_set(&self, variable: &str) -> bool {
+        self.variables
+            .get(variable)
+            .is_some_and(|value| ["1", "t", "true", "y"].contains(&value.trim().to_lowercase().as_str()))
+    }
+
+    /// Gives each bare `NAME` its value from the shell or `.env`.
+    pub(super) fn assignments(&self, written: &[String]) -> Vec<String> {
+        let complete = |name: &String| {
+            self.variables.get(name).map_or_else(|| name.clone(), |value| format!("{name}={value}"))
+        };
+        written.iter().map(complete).collect()
+    }
+
     /// Lists the deployed services and tasks that are named, or else those of the active profiles. Each follows its dependencies.
     pub(super) async fn deployed(&self, api: &Api, names: &[String]) -> Result<Vec<Service>, CliError> {
         let named: Vec<Workload> = names.iter().map(|name| self.workload(name)).collect::<Result<_, _>>()?;
         let is_meant = |workload: &Workload| match named.as_slice() {
             [] => self.is_whole || self.summary(&workload.name).is_some_and(|service| service.is_selected),
-            named => named.contains(workload),
+            named => named
+                .iter()
+                .any(|it| it == workload || hook_owner(workload.name.as_str()) == Some(it.name.as_str())),
         };
         let mut all = self.all_deployed(api).await?;
         all.retain(|service| is_meant(&service.workload));

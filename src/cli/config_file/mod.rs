@@ -265,6 +265,11 @@ impl Deployment {
             .hint(format!("create it with `mill volume create {id}`, or copy Docker's with `mill volume import {id} --docker {name}`")))
     }
 
+    /// Returns true for a Compose project whose cluster takes `actions` in a deploy.
+    pub(crate) fn has_run_actions(&self) -> bool {
+        self.compose.as_ref().is_some_and(|project| !project.model.deployed().lacks_run_actions)
+    }
+
     pub(crate) fn is_preview(&self) -> bool {
         self.request.origin.as_ref().is_some_and(|origin| origin.preview.is_some())
     }

@@ -59,7 +59,7 @@ pub(crate) struct ExecArgs {
 }
 
 /// Options for the command that is run.
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 pub(super) struct ExecOptions {
     /// Allocate a TTY even when not run from a terminal
     #[arg(short, long, conflicts_with = "no_tty")]
@@ -83,7 +83,7 @@ pub(super) struct ExecOptions {
 
     /// Set an environment variable. Without a value, pass on this shell's
     #[arg(short, long, value_name = "NAME[=VALUE]")]
-    env: Vec<String>,
+    pub(super) env: Vec<String>,
 
     /// Working directory inside the container
     #[arg(short, long, value_name = "PATH")]
@@ -150,6 +150,35 @@ pub(super) async fn run_in(
     exec.ask(&begin).await?;
     began(&mut exec).await?;
     follow(Following::new(exec, options.no_input, terminal.is_some()), signals).await
+}
+
+/// Starts a command, and leaves it running.
+pub(super) async fn start_in(
+    api: &Api,
+    name: &str,
+    command: &[String],
+    options: &ExecOptions,
+) -> Result<(), CliError> {
+    let ExecOptions { user, workdir, env, .. } = options.clone();
+    let mut exec = api.exec(name).await?;
+    exec.ask(&ExecAsk::BeginWith {
+        command: command.to_vec(),
+        terminal: None,
+        user,
+        env: variables(&env),
+        workdir,
+    })
+    .await?;
+    began(&mut exec).await?;
+    exec.ask(&ExecAsk::CloseInput).await?;
+    exec.ask(&ExecAsk::Detach).await?;
+    loop {
+        match exec.next().await? {
+            ExecEvent::Told(ExecTold::Ended { .. }) => return Ok(()),
+            ExecEvent::Told(ExecTold::Failed { error, code }) => return Err(failed(error, code)),
+            _ => {}
+        }
+    }
 }
 
 pub(crate) async fn debug(

@@ -77,7 +77,15 @@ impl<'a> Down<'a> {
     async fn remove(&self, ui: &mut Ui<'_>, api: &Api) -> Result<(), CliError> {
         let project = self.project;
         let is_deployed = |known: &Project| known.services + known.tasks > 0 || known.deploying.is_some();
-        if !api.projects().await?.iter().any(|known| known.name == *project && is_deployed(known)) {
+        // After a first deploy that has failed, its services are still listed.
+        let is_listed =
+            api.services().await?.iter().any(|it| it.workload.project == *project && it.running == 0);
+        if !api
+            .projects()
+            .await?
+            .iter()
+            .any(|known| known.name == *project && (is_deployed(known) || is_listed))
+        {
             return ui.say(&format!("{project} isn't deployed"));
         }
         let deploy = match (&self.services, self.grace) {

@@ -191,7 +191,7 @@ pub fn digest_of(content: impl Read) -> io::Result<Digest> {
 ///
 /// # Errors
 /// The directory can't be written.
-pub(crate) fn temporary_file() -> Result<File, ArchiveError> {
+pub fn temporary_file() -> Result<File, ArchiveError> {
     tempfile::tempfile_in(temporary_directory()).map_err(ArchiveError::Temporary)
 }
 
