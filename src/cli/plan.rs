@@ -3,10 +3,11 @@
 use std::fmt::Write as _;
 
 use clap::Args;
+use mill_api::Api;
 use mill_api::allocs::WorkloadKind;
 use mill_api::plan::{Change, FieldChange, Plan, PlannedService};
 
-use super::config_file::FileArgs;
+use super::config_file::{Deployment, FileArgs};
 use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::exit::Exit;
@@ -47,6 +48,16 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &PlanArg
     changes::warn_of_removed_passwords(ui, &deployment)?;
     let builds =
         PendingBuilds::find(ui, &api, invocation.shell(), &mut deployment, &BuildArgs::default()).await?;
+    show(ui, &api, &deployment, &builds).await
+}
+
+/// Prints the plan of a deploy, and fails if it would be refused.
+pub(crate) async fn show(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    deployment: &Deployment,
+    builds: &PendingBuilds,
+) -> Result<(), CliError> {
     let mut plan = api.plan(&deployment.request).await.map_err(|error| deployment.refused(error))?;
     builds.explain(&mut plan);
     deployment.locate_warnings(&mut plan.warnings);
@@ -54,19 +65,23 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &PlanArg
     let new = plan.warnings.iter().filter(|it| it.diagnostic.as_ref().is_none_or(|it| !drawn.contains(it)));
     super::follow::say_warnings(ui, &new.cloned().collect::<Vec<_>>())?;
     ui.answer_with_hints(&plan, render)?;
-    mounts::explain(ui, &deployment)?;
+    mounts::explain(ui, deployment)?;
     if deployment.compose.as_ref().is_some_and(|project| project.conversion.keeps_mapped_mode) {
         ui.say(KEEPS_MAPPED_MODE)?;
     }
     if deployment.compose.as_ref().is_some_and(|project| project.conversion.keeps_strict_lifecycle) {
         ui.say(KEEPS_STRICT_LIFECYCLE)?;
     }
-    match plan.is_refused() {
-        false => Ok(()),
-        true => Err(CliError::new(Exit::Refused, format!("{} can't be deployed right now", plan.project))
-            .because("some replicas can't be scheduled, as shown above")
-            .hint("change the file or add capacity; nothing was changed")),
+    if !plan.is_refused() {
+        return Ok(());
     }
+    // The document has the reasons, and a parser expects nothing after it.
+    if ui.json {
+        return Err(CliError::new(Exit::Refused, ""));
+    }
+    Err(CliError::new(Exit::Refused, format!("{} can't be deployed right now", plan.project))
+        .because("some replicas can't be scheduled, as shown above")
+        .hint("change the file or add capacity; nothing was changed"))
 }
 
 fn render(plan: &Plan, terminal: &Terminal) -> String {

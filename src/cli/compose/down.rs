@@ -18,7 +18,7 @@ use crate::stop::GraceOption;
 use crate::ui::Ui;
 
 /// Stop and remove containers
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub(super) struct DownArgs {
     /// Remove only these services, and those that depend on them
     #[arg(value_name = "SERVICE")]
@@ -42,6 +42,12 @@ pub(super) struct DownArgs {
     /// Ignored: nodes delete unused images themselves
     #[arg(long, hide = true)]
     rmi: Option<String>,
+}
+
+impl DownArgs {
+    pub(super) fn with_orphans() -> Self {
+        Self { remove_orphans: true, ..Self::default() }
+    }
 }
 
 /// Remove stopped containers
@@ -93,6 +99,17 @@ pub(super) async fn down(ui: &mut Ui<'_>, target: &Target<'_>, args: &DownArgs) 
         volumes,
         grace: args.grace.get(),
     };
+    if target.is_dry_run {
+        down.services
+            .as_ref()
+            .unwrap_or(&all)
+            .iter()
+            .try_for_each(|name| writeln!(ui.data, "would remove {}", target.key(name)))?;
+        return Ok(down
+            .volumes
+            .iter()
+            .try_for_each(|volume| writeln!(ui.data, "would delete the volume {volume}"))?);
+    }
     down.confirm_outage(ui, target.invocation, args.yes).await?;
     if removes_orphans {
         let named = target.names(&named)?;

@@ -1,17 +1,20 @@
 //! Implements the commands `mill compose exec`, `cp` and `logs`.
 
+use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 
 use clap::Args;
 use mill_api::Api;
+use mill_api::allocs::Alloc;
 use mill_api::logs::LogQuery;
+use mill_model::WorkloadName;
 
 use super::Target;
 use super::containers::{Containers, service_of, state};
 use crate::cp::{self, CopyPaths, Replicas};
 use crate::error::CliError;
 use crate::exec::{self, ExecOptions};
-use crate::logs::{self, End, LogOptions, Selection};
+use crate::logs::{self, Attachment, End, LogOptions, Selection};
 use crate::ui::Ui;
 use crate::workload;
 
@@ -109,16 +112,17 @@ pub(super) async fn cp(ui: &mut Ui<'_>, target: &Target<'_>, args: &CpArgs) -> R
 
 pub(super) async fn logs(ui: &mut Ui<'_>, target: &Target<'_>, args: &LogsArgs) -> Result<(), CliError> {
     let (api, never) = (target.invocation.api()?, std::future::pending::<()>());
-    let shown = LogSelection { services: &args.services, index: args.index, options: &args.options };
+    let services = Some(target.names(&args.services)?).filter(|names| !names.is_empty());
+    let shown = LogSelection { services, index: args.index, options: &args.options, attachment: None };
     show_logs(ui, &api, target, shown, never).await.map(drop)
 }
 
-#[derive(Clone, Copy)]
 pub(super) struct LogSelection<'a> {
-    /// An empty list selects all services.
-    pub(super) services: &'a [String],
+    /// `None` selects all services.
+    pub(super) services: Option<Vec<WorkloadName>>,
     pub(super) index: Option<NonZeroU32>,
     pub(super) options: &'a LogOptions,
+    pub(super) attachment: Option<Attachment>,
 }
 
 /// Prints the logs of the containers that Docker would still have, with all their restarts.
@@ -129,26 +133,25 @@ pub(super) async fn show_logs<T>(
     shown: LogSelection<'_>,
     until: impl Future<Output = T>,
 ) -> Result<End<T>, CliError> {
-    let services: Vec<_> =
-        shown.services.iter().map(|name| target.workload(name)).collect::<Result<_, _>>()?;
-    let Containers { mut current, mut others, .. } = Containers::of(api, &target.project).await?;
-    let is_other = |index: u32| shown.index.is_some_and(|number| number.get() - 1 != index);
-    others.extend(current.extract_if(.., |alloc| is_other(alloc.index)));
-    let name = match services.as_slice() {
-        _ if current.iter().all(|it| !services.is_empty() && !services.contains(&it.workload)) => {
+    let label = |alloc: &Alloc| {
+        let name = &alloc.workload.name;
+        let is_shown = alloc.one_off.is_none()
+            && shown.index.is_none_or(|number| number.get() - 1 == alloc.index)
+            && shown.services.as_ref().is_none_or(|names| names.contains(name));
+        is_shown.then(|| format!("{}-{} ", target.key(name), alloc.index + 1))
+    };
+    let Containers { current, others, .. } = Containers::of(api, &target.project).await?;
+    let name = match shown.services.as_deref() {
+        _ if shown.attachment.is_none() && !current.iter().any(|alloc| label(alloc).is_some()) => {
             return Ok(End::Complete { is_empty: true });
         }
-        [only] => only.to_string(),
+        Some([only]) => format!("{}/{only}", target.project),
         _ => format!("project:{}", target.project),
     };
-    let labels = current
-        .iter()
-        .map(|it| (it.id.clone(), format!("{}-{} ", target.key(&it.workload.name), it.index + 1)));
-    let selection = Selection {
-        services,
-        hidden: others.into_iter().map(|it| it.id).collect(),
-        labels: labels.collect(),
-    };
+
+    let mut labels: BTreeMap<_, _> = others.into_iter().map(|alloc| (alloc.id, None)).collect();
+    labels.extend(current.iter().map(|alloc| (alloc.id.clone(), label(alloc))));
+    let selection = Selection { services: vec![], labels, label: Some(&label), attachment: shown.attachment };
     let query = LogQuery { all: true, ..shown.options.query(name) };
     Box::pin(logs::show(ui, api, &query, (shown.options, selection), until)).await
 }

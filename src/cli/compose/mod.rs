@@ -4,11 +4,15 @@
 //! Scripts that were written for `docker compose` must work unchanged. So these commands have Docker's options, defaults and exit
 //! codes, and leave stdout to what a script reads. The top-level commands keep Mill's own conventions.
 
+mod attach;
 mod config;
 mod containers;
 mod convert;
+mod details;
 mod disk;
 mod down;
+mod events;
+mod exits;
 pub(super) mod identity;
 mod images;
 mod inside;
@@ -74,6 +78,10 @@ pub(crate) struct ComposeArgs {
     #[arg(long, hide = true)]
     as_docker: bool,
 
+    /// Show what `up`, `create`, `scale` or `down` would do, and change nothing
+    #[arg(long, global = true)]
+    dry_run: bool,
+
     #[command(flatten)]
     pub(crate) reach: ConnectionArgs,
 
@@ -84,6 +92,8 @@ pub(crate) struct ComposeArgs {
 #[derive(Debug, Subcommand)]
 enum ComposeCommand {
     Up(Box<up::UpArgs>),
+    Create(Box<up::CreateArgs>),
+    Scale(up::ScaleArgs),
     Down(down::DownArgs),
     Start(stop::StartArgs),
     Stop(stop::StopArgs),
@@ -95,6 +105,10 @@ enum ComposeCommand {
     Cp(inside::CpArgs),
     Logs(inside::LogsArgs),
     Ps(PsArgs),
+    Wait(exits::WaitArgs),
+    Top(details::TopArgs),
+    Images(details::ImagesArgs),
+    Events(events::EventsArgs),
     Ls(list::LsArgs),
     Port(list::PortArgs),
     Pull(images::PullArgs),
@@ -107,7 +121,23 @@ enum ComposeCommand {
 
 impl ComposeCommand {
     const fn changes_project(&self) -> bool {
-        !matches!(self, Self::Exec(_) | Self::Cp(_) | Self::Logs(_) | Self::Ps(_) | Self::Port(_))
+        match self {
+            Self::Exec(_)
+            | Self::Cp(_)
+            | Self::Logs(_)
+            | Self::Ps(_)
+            | Self::Port(_)
+            | Self::Top(_)
+            | Self::Images(_)
+            | Self::Events(_)
+            | Self::Push(_) => false,
+            Self::Wait(args) => args.down_project,
+            _ => true,
+        }
+    }
+
+    const fn has_dry_run(&self) -> bool {
+        matches!(self, Self::Up(_) | Self::Create(_) | Self::Scale(_) | Self::Down(_))
     }
 }
 
@@ -145,12 +175,25 @@ async fn run_on_project(
     invocation: &Invocation,
     args: &ComposeArgs,
 ) -> Result<(), CliError> {
-    let target = &Target::find(&args.source, invocation)?;
+    if args.dry_run && !args.command.has_dry_run() {
+        return Err(CliError::usage("`--dry-run` works only with `up`, `create`, `scale` and `down`")
+            .hint("nothing was changed"));
+    }
+    let mut target = Target::find(&args.source, invocation)?;
+    target.is_dry_run = args.dry_run;
+    target.is_linked = args.as_docker;
+    let target = &target;
     if args.command.changes_project() {
         crate::target_line::announce(ui, Some(&target.project))?;
     }
     match &args.command {
         ComposeCommand::Up(args) => up::run(ui, target, args).await,
+        ComposeCommand::Create(args) => up::create(ui, target, args).await,
+        ComposeCommand::Scale(args) => up::scale(ui, target, args).await,
+        ComposeCommand::Wait(args) => exits::wait(ui, target, args).await,
+        ComposeCommand::Top(args) => details::top(ui, target, args).await,
+        ComposeCommand::Images(args) => details::images(ui, target, args).await,
+        ComposeCommand::Events(args) => events::run(ui, target, args).await,
         ComposeCommand::Down(args) => down::down(ui, target, args).await,
         ComposeCommand::Rm(args) => down::rm(ui, target, args).await,
         ComposeCommand::Start(args) => stop::start(ui, target, args).await,

@@ -218,8 +218,8 @@ async fn start_dependencies(
         return Ok(());
     }
     let options = UpOptions::of(services, args.pull, args.build);
-    let (api, _) = up::start(ui, target, &FileArgs::default(), &options, false).await?;
-    wait_for_dependencies(ui, &api, target, &service.key).await
+    up::start(ui, target, &options).await?;
+    wait_for_dependencies(ui, &target.invocation.api()?, target, &service.key).await
 }
 
 /// Waits for the dependencies of a service that have `condition: service_healthy`.

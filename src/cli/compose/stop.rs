@@ -3,15 +3,17 @@
 use std::time::Duration;
 
 use clap::Args;
+use mill_api::Api;
 use mill_api::allocs::SIGNAL;
 use mill_api::services::Service;
 use mill_api::tasks::SignalRequest;
-use mill_model::Workload;
+use mill_model::{Workload, WorkloadName};
 
-use super::containers::{Containers, state};
+use super::containers::{Containers, definition, deployed_spec, state};
 use super::{Target, on_stderr};
 use crate::error::CliError;
 use crate::exit::Exit;
+use crate::project::containers::runs_again;
 use crate::project::run_state::{self, RunOptions};
 use crate::stop::GraceOption;
 use crate::ui::Ui;
@@ -45,8 +47,8 @@ pub(super) struct RestartArgs {
     #[command(flatten)]
     grace: GraceOption,
 
-    /// Ignored: only the named services are restarted
-    #[arg(long, hide = true)]
+    /// Don't restart the services that have `restart: true` for these in `depends_on`
+    #[arg(long)]
     no_deps: bool,
 }
 
@@ -71,7 +73,10 @@ pub(super) async fn start(ui: &mut Ui<'_>, target: &Target<'_>, args: &StartArgs
             names.extend(service.dependencies.iter().map(|needed| needed.key.clone()));
         }
     }
-    let services = target.deployed_services(&api, &names).await?;
+    if names.is_empty() && !target.is_whole {
+        names.extend(target.services.iter().filter(|it| it.is_selected).map(|it| it.key.clone()));
+    }
+    let services = startable(&api, target, &names, &args.services).await?;
     if services.is_empty() {
         let error = CliError::new(Exit::Failed, format!("{} has no container to start", target.project));
         return Err(error.hint("`mill compose up -d` creates them"));
@@ -79,6 +84,41 @@ pub(super) async fn start(ui: &mut Ui<'_>, target: &Target<'_>, args: &StartArgs
     let options = run_options(target, services, None);
     on_stderr(ui, async |ui| run_state::start(ui, &api, &options).await).await?;
     Ok(())
+}
+
+/// Lists the services among `names`, and the tasks that run again. `typed` are the names on the command line.
+async fn startable(
+    api: &Api,
+    target: &Target<'_>,
+    names: &[String],
+    typed: &[String],
+) -> Result<Vec<Service>, CliError> {
+    let typed = target.names(typed)?;
+    let meant = target.names(names)?;
+    let Containers { spec, current, created, .. } = Containers::of(api, &target.project).await?;
+    let Some(spec) = spec else { return Ok(vec![]) };
+    let is_undeployed =
+        |name: &&WorkloadName| definition(Some(&spec), name).is_none() && meant.contains(name);
+    if let Some(name) = current.iter().map(|it| &it.workload.name).chain(&created).find(is_undeployed) {
+        return Err(CliError::new(Exit::Failed, format!("{} can't be started", target.key(name)))
+            .because("its deploy hasn't succeeded")
+            .hint("run `mill compose up -d` again"));
+    }
+
+    let all = target.deployed(api, names).await?;
+
+    let repeats_tasks =
+        api.project_state(&target.project).await?.is_some_and(|state| !state.lacks_run_actions);
+    let clean_task =
+        target.invocation.environments().selected.as_ref().and_then(|it| it.clean_task.as_deref());
+    let is_started = |service: &&Service| {
+        let Some(task) = spec.tasks.iter().find(|task| task.name == service.workload.name) else {
+            return true;
+        };
+        typed.contains(&task.name)
+            || repeats_tasks && clean_task != Some(target.key(&task.name)) && runs_again(&spec, task, &all)
+    };
+    Ok(all.iter().filter(is_started).cloned().collect())
 }
 
 fn run_options(target: &Target<'_>, services: Vec<Service>, grace: Option<Duration>) -> RunOptions {
@@ -109,8 +149,21 @@ pub(super) async fn restart(
     args: &RestartArgs,
 ) -> Result<(), CliError> {
     let api = target.invocation.api()?;
+    let mut names = args.services.clone();
+    if !args.no_deps
+        && let Some(spec) = deployed_spec(&api, &target.project).await?
+    {
+        let mut restarted = target.names(&names)?;
+        while let Some(next) = spec.services.iter().find(|it| {
+            !restarted.contains(&it.name) && it.restarts_with.iter().any(|name| restarted.contains(name))
+        }) {
+            restarted.push(next.name.clone());
+            names.extend(target.workload(next.name.as_str()).map(|it| it.name.to_string()));
+        }
+    }
+
     let options =
-        run_options(target, target.deployed_services(&api, &args.services).await?, args.grace.get());
+        run_options(target, startable(&api, target, &names, &args.services).await?, args.grace.get());
     let files = target.files().ok();
     on_stderr(ui, async |ui| run_state::restart(ui, target.invocation, files.as_ref(), &options).await).await
 }

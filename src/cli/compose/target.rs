@@ -27,6 +27,9 @@ pub(super) struct Target<'a> {
     pub(super) is_whole: bool,
     /// The variables of the shell and of `.env`.
     pub(super) variables: Variables,
+    pub(super) is_dry_run: bool,
+    /// True if the program was called as `docker-compose`.
+    pub(super) is_linked: bool,
 }
 
 impl<'a> Target<'a> {
@@ -54,6 +57,8 @@ impl<'a> Target<'a> {
             spelling: model.origin().name,
             services: model.summaries(),
             variables: model.variables().clone(),
+            is_dry_run: false,
+            is_linked: false,
             files: Some(files),
             is_whole,
         })
@@ -74,6 +79,8 @@ impl<'a> Target<'a> {
             project,
             files: None,
             services: vec![],
+            is_dry_run: false,
+            is_linked: false,
             variables: invocation.shell().variables.clone(),
             is_whole: true,
         }

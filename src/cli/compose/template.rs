@@ -54,6 +54,7 @@ fn heading(field: &str) -> String {
         "RunningFor" => "CREATED".to_owned(),
         "DefaultValue" => "DEFAULT VALUE".to_owned(),
         "PresenceValue" => "ALTERNATE VALUE".to_owned(),
+        "ContainerName" => "CONTAINER".to_owned(),
         "ConfigFiles" => "CONFIG FILES".to_owned(),
         _ => field.to_uppercase(),
     }

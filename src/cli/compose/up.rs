@@ -1,31 +1,23 @@
-//! Implements the `mill compose up` command.
-
-use std::time::Duration;
+//! Implements the commands `mill compose up`, `create` and `scale`.
 
 use clap::Args;
 use mill_api::Api;
 use mill_api::allocs::Alloc;
-use mill_model::{Timestamp, WorkloadName};
-use tokio::time::sleep;
+use mill_model::{DeployId, Phase};
 
+use super::attach::{self, AttachArgs};
 use super::containers::{Containers, exit_code, state};
-use super::inside::{LogSelection, show_logs};
-use super::stop::stop_named;
-use super::{Target, on_stderr};
+use super::{Target, on_stderr, one_offs};
 use crate::config_file::{Deployment, FileArgs, Format};
 use crate::error::CliError;
-use crate::exit::Exit;
 use crate::follow;
-use crate::logs::{End, LogOptions};
-use crate::project::UpOptions;
+use crate::project::containers::{ComposeOptions, Orphans};
 use crate::project::up::{FrontEnd, Up};
+use crate::project::{UpOptions, parse_scale};
 use crate::readiness::{self, Patience};
 use crate::ui::Ui;
 use crate::up::warnings::KnownWarnings;
 use crate::up::{connect, ports};
-
-/// Interval for looking whether containers have exited. The last lines of their logs get the same time to arrive.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Create and start containers
 ///
@@ -35,7 +27,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Debug, Args)]
 pub(super) struct UpArgs {
     #[command(flatten)]
-    options: UpOptions,
+    create: CreateArgs,
 
     /// Return when the containers have started
     #[arg(short, long)]
@@ -45,135 +37,180 @@ pub(super) struct UpArgs {
     #[arg(long)]
     wait: bool,
 
-    /// Remove services that the file doesn't define
+    /// Create the containers without starting them
+    #[arg(long)]
+    no_start: bool,
+
+    /// Delete the anonymous volumes of the services, and start with new ones
+    #[arg(short = 'V', long, conflicts_with = "no_recreate")]
+    renew_anon_volumes: bool,
+
+    #[command(flatten)]
+    attach: AttachArgs,
+}
+
+/// Create containers without starting them
+#[derive(Debug, Args)]
+pub(super) struct CreateArgs {
+    #[command(flatten)]
+    options: UpOptions,
+
+    /// Keep the containers that exist, even if their definition has changed
+    #[arg(long, conflicts_with = "force_recreate")]
+    no_recreate: bool,
+
+    /// Remove services that the file doesn't define, and the exited containers of `run`
     #[arg(long)]
     remove_orphans: bool,
-
-    /// Stop all containers when one exits
-    #[arg(long, conflicts_with_all = ["detach", "wait"])]
-    abort_on_container_exit: bool,
-
-    /// Like `--abort-on-container-exit`, and return this service's exit code
-    #[arg(long, value_name = "SERVICE", conflicts_with_all = ["detach", "wait"])]
-    exit_code_from: Option<String>,
 
     /// Allow a service to bind-mount a host path: `--allow-mount exporter=/`. Requires the admin role
     #[arg(long = "allow-mount", value_name = "SERVICE=PATH")]
     allowed_mounts: Vec<String>,
 
     /// Ignored: these only affect Docker's own output
-    #[arg(long, hide = true, aliases = ["quiet-build", "no-color"], action = clap::ArgAction::Count)]
+    #[arg(long, hide = true, alias = "quiet-build", action = clap::ArgAction::Count)]
     quiet_pull: u8,
 }
 
+/// Set the number of replicas of services
+///
+/// Deploys them as `up -d --scale` does. The next `up` returns to the numbers in the file.
+#[derive(Debug, Args)]
+pub(super) struct ScaleArgs {
+    /// Services with their numbers of replicas
+    #[arg(required = true, value_name = "SERVICE=N", value_parser = parse_scale)]
+    scale: Vec<(String, u32)>,
+
+    /// Don't deploy their dependencies
+    #[arg(long)]
+    no_deps: bool,
+}
+
+/// A deploy that has succeeded.
+pub(super) struct Deployed {
+    pub(super) api: Api,
+    pub(super) deployment: Deployment,
+    /// `None` if there was nothing to do.
+    pub(super) id: Option<DeployId>,
+}
+
 pub(super) async fn run(ui: &mut Ui<'_>, target: &Target<'_>, args: &UpArgs) -> Result<(), CliError> {
-    let decisive = args.exit_code_from.as_ref().map(|name| target.workload(name)).transpose()?;
-    let file = FileArgs::granting(args.allowed_mounts.clone());
-    let (api, deployment) = start(ui, target, &file, &args.options, args.remove_orphans).await?;
-    if args.wait {
-        let patience = Patience {
-            timeout: args.options.timeout().filter(|time| !time.is_zero()),
-            fails_if_unhealthy: true,
-        };
-        return readiness::wait(ui, &api, &readiness::services_of(&deployment.spec, |_| true), patience)
-            .await;
-    }
-    if args.detach {
+    args.attach.check(target)?;
+    let own = ComposeOptions {
+        no_start: args.no_start,
+        renews_anonymous_volumes: args.renew_anon_volumes,
+        ..ComposeOptions::default()
+    };
+    let Some(deployed) = args.create.deploy(ui, target, own).await? else { return Ok(()) };
+    let options = &args.create.options;
+    if args.no_start || args.detach && !args.wait {
         return Ok(());
     }
-    let services = deployment.spec.services.iter().map(|service| service.name.clone());
-    let exits = Exits {
-        services: services.collect(),
-        aborts: args.abort_on_container_exit || decisive.is_some(),
-        decisive: decisive.map(|service| service.name),
-    };
-    attach(ui, &api, target, &args.options.services, &exits).await
+    if !args.wait {
+        return Box::pin(attach::run(ui, target, &deployed, &options.services, &args.attach)).await;
+    }
+
+    let spec = &deployed.deployment.spec;
+    let patience =
+        Patience { timeout: options.timeout().filter(|time| !time.is_zero()), fails_if_unhealthy: true };
+    readiness::wait(ui, &deployed.api, &readiness::services_of(spec, |_| true), patience).await
+}
+
+pub(super) async fn create(ui: &mut Ui<'_>, target: &Target<'_>, args: &CreateArgs) -> Result<(), CliError> {
+    args.deploy(ui, target, ComposeOptions { no_start: true, ..ComposeOptions::default() }).await.map(drop)
+}
+
+pub(super) async fn scale(ui: &mut Ui<'_>, target: &Target<'_>, args: &ScaleArgs) -> Result<(), CliError> {
+    start(ui, target, &UpOptions::scaling(args.scale.clone(), args.no_deps)).await
 }
 
 /// Deploys the selected services, and returns when they have started.
-pub(super) async fn start(
+pub(super) async fn start(ui: &mut Ui<'_>, target: &Target<'_>, options: &UpOptions) -> Result<(), CliError> {
+    let own = ComposeOptions { orphans: kept_orphans(target), ..ComposeOptions::default() };
+    Box::pin(deploy(ui, target, &FileArgs::default(), options, own)).await.map(drop)
+}
+
+impl CreateArgs {
+    async fn deploy(
+        &self,
+        ui: &mut Ui<'_>,
+        target: &Target<'_>,
+        own: ComposeOptions,
+    ) -> Result<Option<Deployed>, CliError> {
+        let removes = self.remove_orphans || target.is_set("COMPOSE_REMOVE_ORPHANS");
+        let orphans = if removes { Orphans::Remove } else { kept_orphans(target) };
+        let own = ComposeOptions { orphans, no_recreate: self.no_recreate, ..own };
+        let file = FileArgs::granting(self.allowed_mounts.clone());
+        let deployed = Box::pin(deploy(ui, target, &file, &self.options, own)).await?;
+        if let Some(Deployed { api, .. }) = &deployed {
+            one_offs::tidy(ui, api, target, removes).await?;
+        }
+        Ok(deployed)
+    }
+}
+
+/// `None` for a dry run.
+async fn deploy(
     ui: &mut Ui<'_>,
     target: &Target<'_>,
     file: &FileArgs,
     options: &UpOptions,
-    removes_orphans: bool,
-) -> Result<(Api, Deployment), CliError> {
+    own: ComposeOptions,
+) -> Result<Option<Deployed>, CliError> {
     let up = Up {
         invocation: target.invocation,
         file,
         format: Format::Compose(Box::new(target.files()?)),
         options,
-        front_end: FrontEnd::Compose { removes_orphans },
+        front_end: FrontEnd::Compose(own),
         watch: None,
     };
     let mut deployment = up.read(ui).await?;
     let known = KnownWarnings::of(target.invocation.shell(), &deployment);
     known.say_new(ui)?;
+    if target.is_dry_run {
+        return up.dry_run(ui, &mut deployment).await.map(|()| None);
+    }
+
     let api = connect(ui, target.invocation, options.yes).await?;
     let deploy = async |ui: &mut Ui<'_>| {
         let begun = up.begin(ui, &api, &mut deployment).await?;
         follow::begun(ui, &api, &begun, false).await?;
-        ports::check(ui, &api, &deployment.spec).await
+        // The file's ports are the deployed ones only if its services were replaced and started.
+        if !own.no_start && !own.no_recreate {
+            ports::check(ui, &api, &deployment.spec).await?;
+        }
+        Ok::<_, CliError>((!begun.state.is_over()).then_some(begun.id))
     };
-    on_stderr(ui, deploy).await?;
+    let id = on_stderr(ui, deploy).await?;
     known.remember();
-    Ok((api, deployment))
+    warn_of_optional_failures(ui, &api, target, &deployment).await?;
+    Ok(Some(Deployed { api, deployment, id }))
 }
 
-/// The exits that end an attached `up`.
-struct Exits {
-    services: Vec<WorkloadName>,
-    /// True if the first exit ends it. Otherwise all must have exited.
-    aborts: bool,
-    /// The service whose exit code it returns.
-    decisive: Option<WorkloadName>,
+fn kept_orphans(target: &Target<'_>) -> Orphans {
+    if target.is_set("COMPOSE_IGNORE_ORPHANS") { Orphans::Ignore } else { Orphans::Warn }
 }
 
-async fn attach(
+async fn warn_of_optional_failures(
     ui: &mut Ui<'_>,
     api: &Api,
     target: &Target<'_>,
-    named: &[String],
-    exits: &Exits,
+    deployment: &Deployment,
 ) -> Result<(), CliError> {
-    let shown = LogSelection { services: named, index: None, options: &LogOptions::following(None) };
-    let first = match show_logs(ui, api, target, shown, Box::pin(exits.wait(api, target))).await? {
-        End::Until(first) => Some(first?),
-        End::Complete { .. } => Some(exits.wait(api, target).await?),
-        End::Interrupted => None,
-    };
-    if first.is_none() || exits.aborts {
-        stop_named(ui, target, named, None).await?;
+    let spec = &deployment.spec;
+    if !spec.workloads().any(|(name, ..)| spec.may_fail(name)) {
+        return Ok(());
     }
-    let Some(first) = first else { return Err(CliError::new(Exit::Interrupted, "")) };
-    let containers = Containers::of(api, &target.project).await?.current;
-    // A service without a restart policy may have been restarted meanwhile, so its first exit counts.
-    let mut candidates = first.iter().chain(&containers);
-    let decisive =
-        candidates.find(|alloc| exits.decisive.as_ref().is_none_or(|name| *name == alloc.workload.name));
-    match decisive.filter(|_| exits.aborts).map_or(0, exit_code) {
-        0 => Ok(()),
-        code => Err(CliError::new(Exit::Program(code), "")),
-    }
-}
-
-impl Exits {
-    /// Returns the container that exited first.
-    async fn wait(&self, api: &Api, target: &Target<'_>) -> Result<Option<Alloc>, CliError> {
-        let mut earlier_exits: Option<Vec<Timestamp>> = None;
-        loop {
-            let mut containers = Containers::of(api, &target.project).await?.current;
-            containers.retain(|alloc| self.services.contains(&alloc.workload.name));
-            let exited_at = |alloc: &Alloc| alloc.last_end.as_ref().map(|end| end.at);
-            let running = containers.iter().filter(|alloc| state(alloc) == "running");
-            let earlier = earlier_exits.get_or_insert_with(|| running.filter_map(exited_at).collect());
-            let exits =
-                containers.iter().filter(|alloc| exited_at(alloc).is_some_and(|at| !earlier.contains(&at)));
-            let first = exits.min_by_key(|alloc| exited_at(alloc)).cloned();
-            sleep(POLL_INTERVAL).await;
-            if self.aborts && first.is_some() || containers.iter().all(|alloc| state(alloc) == "exited") {
-                return Ok(first);
-            }
+    let has_failed =
+        |alloc: &Alloc| alloc.phase == Phase::Unhealthy || state(alloc) != "running" && exit_code(alloc) != 0;
+    for alloc in Containers::of(api, &target.project).await?.current {
+        if has_failed(&alloc) && spec.may_fail(&alloc.workload.name) {
+            let key = target.key(&alloc.workload.name);
+            ui.say(&format!(
+                "warning: the optional dependency {key} has failed; see `mill compose logs {key}`"
+            ))?;
         }
     }
+    Ok(())
 }

@@ -1,27 +1,23 @@
 //! Implements the `mill logs` command.
 
 mod lines;
+mod stream;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::pin::pin;
 use std::time::{Duration, SystemTime};
 
 use clap::Args;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
-use mill_api::client::StreamEvent;
-use mill_api::logs::{LogLine, LogQuery, LogStream, RETAINED, RetainedQuery};
-use mill_api::{Api, ClientError, Code};
-use mill_model::{AllocId, ProjectName, Timestamp, Workload};
+use mill_api::Api;
+use mill_api::logs::{LogQuery, LogStream};
+use mill_model::{ProjectName, Timestamp, Workload};
 
-use self::lines::{BegunLines, LineFormat};
+pub(super) use self::stream::{Attachment, End, Selection, show};
 use super::connection::ConnectionArgs;
 use super::error::CliError;
-use super::exit::Exit;
-use super::follow::interrupted;
 use super::invocation::Invocation;
 use super::names::ProjectOption;
-use super::ui::{Ui, reader_gone};
+use super::ui::Ui;
 use super::workload;
 
 /// Show container logs
@@ -82,15 +78,15 @@ pub(super) struct LogOptions {
 
     /// Show timestamps
     #[arg(short, long)]
-    timestamps: bool,
+    pub(super) timestamps: bool,
 
     /// Don't colour the prefixes
     #[arg(long)]
-    no_color: bool,
+    pub(super) no_color: bool,
 
     /// Don't prefix lines with their replica's name
     #[arg(long)]
-    no_log_prefix: bool,
+    pub(super) no_log_prefix: bool,
 }
 
 /// A number of lines. `None`: all.
@@ -151,27 +147,6 @@ impl LogOptions {
         let (n, until) = (self.lines.and_then(|tail| tail.0), self.until.map(|until| until.time(now)));
         LogQuery { name, follow: self.follow, n, since, start, until, ..LogQuery::default() }
     }
-}
-
-/// The lines of a stream that are shown, and their prefixes.
-#[derive(Default)]
-pub(super) struct Selection {
-    /// Empty: all services.
-    pub(super) services: Vec<Workload>,
-    pub(super) hidden: BTreeSet<AllocId>,
-    /// Prefixes in place of alloc ids.
-    pub(super) labels: BTreeMap<AllocId, String>,
-}
-
-/// The reason for which no more lines are shown.
-pub(super) enum End<T> {
-    Complete {
-        is_empty: bool,
-    },
-    /// By Ctrl-C, or because the reader has gone.
-    Interrupted,
-    /// The caller's condition came true, with this result.
-    Until(T),
 }
 
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
@@ -236,46 +211,6 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &LogsArg
     }
 }
 
-/// Prints the lines of a query, until their end or that of `until`.
-pub(super) async fn show<T>(
-    ui: &mut Ui<'_>,
-    api: &Api,
-    query: &LogQuery,
-    (options, Selection { services, hidden, labels }): (&LogOptions, Selection),
-    until: impl Future<Output = T>,
-) -> Result<End<T>, CliError> {
-    require_filters(api, query).await?;
-    let mut stream = api.output(query, String::new()).await?;
-    let (mut interrupted, mut gone, mut until) = (pin!(interrupted()), pin!(reader_gone()), pin!(until));
-    let labels = (!options.no_log_prefix).then_some(labels);
-    let mut shown = LineFormat { timestamps: options.timestamps, only: query.name.clone(), width: 0, labels };
-    ui.data_terminal.colour &= !options.no_color;
-    let (mut begun, mut is_empty) = (BegunLines::default(), true);
-    let is_shown = |line: &LogLine| {
-        (services.is_empty() || services.contains(&line.workload)) && !hidden.contains(&line.alloc)
-    };
-    let end = loop {
-        let heard = tokio::select! {
-            heard = stream.next() => heard?,
-            result = &mut until => break End::Until(result),
-            () = &mut interrupted => return Ok(End::Interrupted),
-            () = &mut gone, if query.follow => return Ok(End::Interrupted),
-        };
-        match heard {
-            StreamEvent::Item(chunk) if !is_shown(&chunk.head) => {}
-            StreamEvent::Item(chunk) => {
-                is_empty = false;
-                begun.complete(chunk).iter().try_for_each(|chunk| shown.write(ui, chunk))?;
-            }
-            StreamEvent::Lost { .. } => ui.say("connection lost; reconnecting")?,
-            StreamEvent::Reset(reset) => ui.say(&reset.message)?,
-            StreamEvent::End => break End::Complete { is_empty },
-        }
-    };
-    begun.0.values().try_for_each(|chunk| shown.write(ui, chunk))?;
-    Ok(end)
-}
-
 /// Returns the message for a log without lines.
 fn nothing(name: &str, args: &LogsArgs) -> String {
     let matching = if args.grep.is_some() { "matching " } else { "" };
@@ -287,22 +222,6 @@ fn nothing(name: &str, args: &LogsArgs) -> String {
         _ if args.grep.is_some() || args.all => format!("no {matching}lines of {name} are kept"),
         _ if args.previous => format!("no earlier run of {name} is kept, or it wrote nothing"),
         _ => format!("no lines of {name}; `--all` looks at ended replicas too"),
-    }
-}
-
-/// Refuses filters that a node of an earlier version would ignore.
-async fn require_filters(api: &Api, query: &LogQuery) -> Result<(), CliError> {
-    if query.grep.is_none() && query.until.is_none() {
-        return Ok(());
-    }
-    let none = RetainedQuery { project: None, start: Some(SystemTime::now().into()) };
-    match api.call(RETAINED, &(), &none).await {
-        Err(ClientError::Refused(error)) if error.code == Code::NotFound => {
-            Err(CliError::new(Exit::Refused, "the node runs an older version of Mill than this client")
-                .because("it can't filter logs by `--grep` or `--until`")
-                .hint("upgrade the cluster, or pipe the output to `grep`"))
-        }
-        answer => Ok(answer.map(drop)?),
     }
 }
 

@@ -4,6 +4,12 @@ use super::examples::Example;
 
 pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
     ("compose up", &[("mill compose up -d --wait", "Start the project, and wait until it is healthy.")]),
+    ("compose create", &[("mill compose create", "Store the project without starting it.")]),
+    ("compose scale", &[("mill compose scale worker=3", "Run three replicas of worker.")]),
+    ("compose wait", &[("mill compose wait tests", "Wait for tests, and return its exit code.")]),
+    ("compose top", &[("mill compose top web", "List the processes of web.")]),
+    ("compose images", &[("mill compose images", "List the image of each container.")]),
+    ("compose events", &[("mill compose events --json", "Follow starts and exits as lines of JSON.")]),
     ("compose down", &[("mill compose down -v", "Remove the project and delete its volumes.")]),
     ("compose start", &[("mill compose start worker", "Start the stopped service.")]),
     ("compose stop", &[("mill compose stop -t 60 db", "Give db a minute to shut down.")]),

@@ -4,6 +4,7 @@
 
 pub(crate) mod changes;
 pub(crate) mod choices;
+pub(crate) mod containers;
 mod data;
 pub(crate) mod down;
 mod exited;
@@ -16,4 +17,4 @@ mod scaling;
 pub(crate) mod up;
 mod up_options;
 
-pub(crate) use self::up_options::UpOptions;
+pub(crate) use self::up_options::{UpOptions, parse_scale};

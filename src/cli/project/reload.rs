@@ -69,6 +69,6 @@ fn with_mounted_files(mut deployment: Deployment, service: &Workload) -> Option<
         project.model.deployed().origin.as_ref()?.directory == project.model.origin().directory;
     let has_files =
         !(request.files.is_empty() && request.file_images.is_empty() && request.secrets.is_empty());
-    (is_from_here && has_files && spec.service(&service.name)?.container.follows_docker())
-        .then_some(deployment)
+    let (_, container, _) = spec.workloads().find(|(name, ..)| **name == service.name)?;
+    (is_from_here && has_files && container.follows_docker()).then_some(deployment)
 }

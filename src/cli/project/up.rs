@@ -5,12 +5,14 @@ use std::time::Duration;
 use mill_api::deploys::{Deploy, Preconditions};
 use mill_api::plan::{Plan, Warning, WarningCode};
 use mill_api::{Api, Code};
+use mill_compose::hook_owner;
 use mill_local::git;
+use mill_model::Commit;
 use mill_model::compose::DeployedProject;
 use mill_model::limits::DEPLOYS_WAITING_MAX;
-use mill_model::{Commit, Phase};
 
 use super::choices::{self, Proposal};
+use super::containers::{ComposeOptions, Orphans};
 use super::data::{self, InitialData};
 use super::{UpOptions, changes, exited, links, mounts};
 use crate::adopt::{server_files, twin};
@@ -42,7 +44,7 @@ pub(crate) enum FrontEnd {
     /// `mill up` restarts those that have crashed.
     Up,
     /// `mill compose up` restarts all of them, and keeps the images that the project has.
-    Compose { removes_orphans: bool },
+    Compose(ComposeOptions),
 }
 
 impl Up<'_> {
@@ -82,6 +84,19 @@ impl Up<'_> {
         Ok(deploy)
     }
 
+    /// Prints what [`Self::begin`] would do.
+    pub(crate) async fn dry_run(&self, ui: &mut Ui<'_>, deployment: &mut Deployment) -> Result<(), CliError> {
+        deployment.require_state()?;
+        let api = self.invocation.api()?;
+        self.keep_orphans(ui, &api, deployment).await?;
+        let builds =
+            PendingBuilds::find(ui, &api, self.invocation.shell(), deployment, &self.build()).await?;
+        if let FrontEnd::Compose(own) = self.front_end {
+            own.apply(&api, deployment, self.options).await?;
+        }
+        crate::plan::show(ui, &api, deployment, &builds).await
+    }
+
     async fn submit_until_current(
         &self,
         ui: &mut Ui<'_>,
@@ -115,6 +130,9 @@ impl Up<'_> {
 
         let builds = PendingBuilds::find(ui, api, self.invocation.shell(), deployment, &self.build()).await?;
 
+        if let FrontEnd::Compose(own) = self.front_end {
+            own.apply(api, deployment, self.options).await?;
+        }
         let mut proposal = Proposal::default();
         if self.proposes_choices(ui) {
             proposal = Proposal::make(api, deployment, self.reads_default_env_file()).await?;
@@ -144,8 +162,12 @@ impl Up<'_> {
         match self.front_end {
             FrontEnd::Deploy { .. } => {}
             FrontEnd::Up => exited::restart(ui, api, deployment, exited::has_crashed).await?,
-            FrontEnd::Compose { .. } => {
-                exited::restart(ui, api, deployment, |alloc| alloc.phase == Phase::Completed).await?;
+            FrontEnd::Compose(own) => {
+                // A build may have changed which containers are replaced.
+                if own.no_start {
+                    own.apply(api, deployment, self.options).await?;
+                }
+                own.prepare(ui, api, deployment, self.options).await?;
             }
         }
         proposal.store_variables(api, deployment).await?;
@@ -198,8 +220,12 @@ impl Up<'_> {
         api: &Api,
         deployment: &mut Deployment,
     ) -> Result<(), CliError> {
-        let (FrontEnd::Compose { removes_orphans: false }, Some(project)) =
-            (self.front_end, &deployment.compose)
+        let (
+            FrontEnd::Compose(ComposeOptions {
+                orphans: orphans @ (Orphans::Warn | Orphans::Ignore), ..
+            }),
+            Some(project),
+        ) = (self.front_end, &deployment.compose)
         else {
             return Ok(());
         };
@@ -209,9 +235,16 @@ impl Up<'_> {
         }
         let defined = project.model.summaries();
         for orphan in names.iter().filter(|name| defined.iter().all(|it| it.name != **name)) {
-            ui.say(&format!(
-                "warning: {orphan} isn't in the file, and keeps running; `--remove-orphans` removes it"
-            ))?;
+            if hook_owner(orphan.as_str())
+                .is_some_and(|owner| deployment.spec.workloads().any(|(name, ..)| name.as_str() == owner))
+            {
+                continue;
+            }
+            if orphans == Orphans::Warn {
+                ui.say(&format!(
+                    "warning: {orphan} isn't in the file, and keeps running; `--remove-orphans` removes it"
+                ))?;
+            }
             deployment.request.keep.insert(orphan.clone());
         }
         Ok(())
@@ -230,7 +263,7 @@ impl Up<'_> {
     }
 
     const fn is_compose(&self) -> bool {
-        matches!(self.front_end, FrontEnd::Compose { .. })
+        matches!(self.front_end, FrontEnd::Compose(_))
     }
 
     fn asks(&self, ui: &Ui<'_>) -> bool {

@@ -56,7 +56,7 @@ pub(crate) struct UpOptions {
     pub(crate) yes: bool,
 }
 
-fn parse_scale(text: &str) -> Result<(String, u32), String> {
+pub(crate) fn parse_scale(text: &str) -> Result<(String, u32), String> {
     let read =
         text.split_once('=').and_then(|(service, count)| Some((service.to_owned(), count.parse().ok()?)));
     read.ok_or_else(|| "expected SERVICE=N, such as web=3".to_owned())
@@ -66,6 +66,16 @@ impl UpOptions {
     /// Options that deploy these services with their dependencies.
     pub(crate) fn of(services: Vec<String>, pull: Option<PullPolicy>, build: BuildArgs) -> Self {
         Self { services, pull, build, ..Self::default() }
+    }
+
+    /// Options that scale these services.
+    pub(crate) fn scaling(scale: Vec<(String, u32)>, no_deps: bool) -> Self {
+        Self {
+            services: scale.iter().map(|(name, _)| name.clone()).collect(),
+            scale,
+            no_deps,
+            ..Self::default()
+        }
     }
 
     /// Applies `--no-deps` and `--scale` to the files.
@@ -93,12 +103,14 @@ impl UpOptions {
     pub(super) fn apply(&self, deployment: &mut Deployment, keeps_images: bool) {
         deployment.choose_images(Pull { option: self.pull, keeps_by_default: keeps_images });
         deployment.request.grace = self.grace.get();
-        let is_named = |name: &WorkloadName| {
-            self.services.is_empty() || self.services.iter().any(|named| in_mill(named) == name.as_str())
-        };
+        let is_named = |name: &WorkloadName| self.services.is_empty() || self.names(name);
         let names = deployment.spec.workloads().map(|(name, ..)| name);
         deployment.request.recreate =
             names.filter(|name| self.force_recreate && is_named(name)).cloned().collect();
+    }
+
+    pub(super) fn names(&self, service: &WorkloadName) -> bool {
+        self.services.iter().any(|named| in_mill(named) == service.as_str())
     }
 
     pub(crate) fn timeout(&self) -> Option<Duration> {
