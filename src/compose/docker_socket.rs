@@ -1,4 +1,4 @@
-//! Leaves out the services or the mounts that need Docker's socket, as `x-mill` or the command line asks.
+//! Mounts Docker's socket, or leaves out the services or the mounts that need it, as `x-mill` or the command line asks.
 
 use mill_config::Code;
 use mill_config::authoring::{RawDiagnostic, quote};
@@ -15,6 +15,8 @@ pub enum DockerSocket {
     DropMount,
     /// It doesn't run.
     DropService,
+    /// It gets the socket of a Docker Engine on its node, if an admin grants that.
+    Mount,
 }
 
 impl DockerSocket {
@@ -22,6 +24,7 @@ impl DockerSocket {
         match word {
             "drop-mount" => Some(Self::DropMount),
             "drop-service" => Some(Self::DropService),
+            "mount" => Some(Self::Mount),
             _ => None,
         }
     }
@@ -49,6 +52,10 @@ impl Model {
             let choice = self.socket_choice(service.get(KEY)).or(option).or(of_project);
             match choice.filter(|_| service.items("volumes").iter().any(is_its_mount)) {
                 Some(DockerSocket::DropService) => _ = self.dropped.insert(name, service),
+                Some(DockerSocket::Mount) => {
+                    self.socket_users.insert(name.clone());
+                    kept.insert(name, service);
+                }
                 choice => {
                     if choice.is_some()
                         && let Some(Node { value: Value::List(mounts), .. }) = service.child_mut("volumes")
@@ -73,7 +80,7 @@ impl Model {
                 node.span,
                 format!("`docker-socket` can't be {}", quote(node.text())),
             );
-            self.report.error(problem.hint("write `drop-mount` or `drop-service`"));
+            self.report.error(problem.hint("write `mount`, `drop-mount` or `drop-service`"));
         }
         choice
     }

@@ -31,6 +31,8 @@ pub struct Model {
     pub(crate) left_out: Map,
     /// The services that never run, because they need Docker's socket.
     pub(crate) dropped: Map,
+    /// The services that get it.
+    pub(crate) socket_users: BTreeSet<String>,
     pub(crate) notes: VariableNotes,
     pub(crate) deployed: DeployedProject,
     pub(crate) domains: Option<Vec<DomainRequest>>,
@@ -73,6 +75,7 @@ impl Model {
             variables,
             left_out: Map::new(),
             dropped: Map::new(),
+            socket_users: BTreeSet::new(),
             notes,
             deployed: request.deployed.clone(),
             domains: request.domains.clone(),

@@ -1,12 +1,20 @@
-//! Collects the bind mounts that a deploy grants: those of `--allow-mount`, and those below a Compose project's directory.
+//! Collects the bind mounts that a deploy grants: those of `--allow-mount`, those below a Compose project's directory, and
+//! those that an admin agrees to.
 
 use std::path::{Path, PathBuf};
 
+use mill_api::Api;
 use mill_api::deploys::MountGrant;
+use mill_api::tokens::WHOAMI;
+use mill_config::Code;
 use mill_config::authoring::likeness;
-use mill_model::{ProjectSpec, WorkloadName};
+use mill_model::spec::{NodeMount, PRIVATE_PATHS, paths_overlap};
+use mill_model::{ProjectSpec, RoleName, WorkloadName};
 
+use super::Deployment;
 use crate::error::CliError;
+use crate::escape;
+use crate::ui::Ui;
 
 /// Reads the values of `--allow-mount`. Symbolic links can be resolved only on a node.
 pub(super) fn explicit(
@@ -41,6 +49,81 @@ pub(super) fn explicit(
         })
     };
     values.iter().map(grant).collect()
+}
+
+impl Deployment {
+    /// Asks an admin on a terminal to grant the mounts for which the deploy would be refused.
+    pub(crate) async fn offer_grants(
+        &mut self,
+        ui: &mut Ui<'_>,
+        api: &Api,
+        is_on_node: bool,
+    ) -> Result<(), CliError> {
+        let wanted = self.ungranted(is_on_node);
+        if wanted.is_empty() || ui.asks.is_none() {
+            return Ok(());
+        }
+        let Err(refusal) = api.plan(&self.request).await else { return Ok(()) };
+        let refusal = CliError::from(refusal);
+        let is_closed = refusal
+            .config
+            .iter()
+            .flat_map(|config| &config.complaints.list)
+            .any(|it| it.code == Code::ClosedMount);
+        if !is_closed || api.call(WHOAMI, &(), &()).await?.role != RoleName::Admin {
+            return Ok(());
+        }
+
+        ui.say("these services mount paths of a node that are outside of the project:")?;
+        for (MountGrant { service, source, resolved, .. }, is_read_only) in &wanted {
+            let access = if resolved.ends_with(".sock") {
+                "a socket, which may give it control of the node"
+            } else if *is_read_only {
+                "read-only"
+            } else {
+                "writable"
+            };
+            let path = if source == resolved { source.clone() } else { format!("{source} -> {resolved}") };
+            ui.say(&format!("  {service}  {} ({access})", escape::line(&path)))?;
+        }
+        ui.confirm("Allow these mounts, also in later deploys?", false)?;
+        self.request.grants.extend(wanted.into_iter().map(|(grant, _)| grant));
+        Ok(())
+    }
+
+    /// Lists the new mounts without a grant, each with true if it is read-only. Those that expose Mill's own files need `--allow-mount`.
+    fn ungranted(&self, is_on_node: bool) -> Vec<(MountGrant, bool)> {
+        let mut wanted = vec![];
+        for (service, container, _) in self.spec.workloads() {
+            let deployed =
+                self.compose.as_ref().and_then(|project| project.model.deployed().services.get(service));
+            for NodeMount { source, read_only, .. } in &container.options.mounts {
+                let resolved = if is_on_node {
+                    resolve(Path::new(source)).display().to_string()
+                } else {
+                    source.clone()
+                };
+                let is_settled = deployed.is_some_and(|it| it.mounts.values().any(|old| old == source))
+                    || self
+                        .request
+                        .grants
+                        .iter()
+                        .any(|grant| grant.service == *service && grant.source == *source);
+                if !is_settled && !PRIVATE_PATHS.iter().any(|path| paths_overlap(path, &resolved)) {
+                    wanted.push((
+                        MountGrant {
+                            service: service.clone(),
+                            source: source.clone(),
+                            resolved,
+                            local: false,
+                        },
+                        *read_only,
+                    ));
+                }
+            }
+        }
+        wanted
+    }
 }
 
 /// Grants the mounts below a directory of this node. A link that leads out of it may have been made by a container.

@@ -39,8 +39,8 @@ pub(crate) struct SourceArgs {
     #[arg(long = "profile", value_name = "NAME")]
     pub(super) profiles: Vec<String>,
 
-    /// Run services that mount Docker's socket without it (`drop-mount`), or leave them out (`drop-service`)
-    #[arg(long, value_name = "CHOICE", value_parser = |word: &str| DockerSocket::from_word(word).ok_or("expected drop-mount or drop-service"))]
+    /// Give services that mount Docker's socket that of the node (`mount`), run them without it (`drop-mount`), or leave them out (`drop-service`)
+    #[arg(long, value_name = "CHOICE", value_parser = |word: &str| DockerSocket::from_word(word).ok_or("expected mount, drop-mount or drop-service"))]
     pub(super) docker_socket: Option<DockerSocket>,
 }
 

@@ -129,6 +129,9 @@ impl Up<'_> {
         let older_commit = changes::older_commit(deployment, deployed_commit.as_ref()).await;
 
         let builds = PendingBuilds::find(ui, api, self.invocation.shell(), deployment, &self.build()).await?;
+        if self.asks(ui) {
+            deployment.offer_grants(ui, api, self.invocation.connection().is_on_node()).await?;
+        }
 
         if let FrontEnd::Compose(own) = self.front_end {
             own.apply(api, deployment, self.options).await?;

@@ -106,18 +106,18 @@ pub(super) fn check(cluster: &Cluster, role: &Role, target: &ProjectSpec) -> Res
             let message = format!("only an admin may let {}/{name} mount {}", target.name, mount.source);
             return Err(ApiError::new(Code::Forbidden, message)
                 .because(reason)
-                .hint(grant_hint(name, &[mount])));
+                .hint(grant_hint([(name, mount)])));
         }
     }
     Ok(())
 }
 
-pub(super) fn grant_hint(name: &WorkloadName, mounts: &[&NodeMount]) -> String {
-    let flag = |mount: &&NodeMount| {
+pub(super) fn grant_hint<'a>(mounts: impl IntoIterator<Item = (&'a WorkloadName, &'a NodeMount)>) -> String {
+    let flag = |(name, mount): (&WorkloadName, &NodeMount)| {
         format!(" --allow-mount {name}={}", shlex::try_quote(&mount.source).unwrap_or_default())
     };
-    let flags: String = mounts.iter().map(flag).collect();
-    format!("an admin can grant it to this service with `mill up{flags}`; later deploys keep it")
+    let flags: String = mounts.into_iter().map(flag).collect();
+    format!("an admin can grant this with `mill up{flags}`; later deploys keep it")
 }
 
 fn is_restricted(cluster: &Cluster, role: &Role) -> bool {

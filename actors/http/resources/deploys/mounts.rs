@@ -27,6 +27,7 @@ pub(super) fn resolve(
         return Ok(());
     }
     let written = config.spec.clone();
+    let mut closed = vec![];
     for (name, container, place) in written.workloads().filter(|(_, it, _)| !it.options.mounts.is_empty()) {
         let workload = Workload { project: written.name.clone(), name: name.clone() };
         let refuse = |error: ApiError| {
@@ -56,8 +57,11 @@ pub(super) fn resolve(
             }
         }
         if !refused.is_empty() {
-            let error = volume_elsewhere(policy, &workload, container, &refused);
-            return Err(refuse(error.unwrap_or_else(|| not_allowed(&workload, &place, &refused))));
+            if let Some(error) = volume_elsewhere(policy, &workload, container, &refused) {
+                return Err(refuse(error));
+            }
+            closed.push(ClosedMounts { workload, place, mounts: refused });
+            continue;
         }
         if let Some(service) = config.spec.services.iter_mut().find(|spec| spec.name == *name) {
             service.container.options.mounts = permitted;
@@ -67,7 +71,14 @@ pub(super) fn resolve(
             task.place = place;
         }
     }
-    Ok(())
+    if closed.is_empty() { Ok(()) } else { Err(not_allowed(config, &closed)) }
+}
+
+/// The mounts of a workload that nothing permits.
+struct ClosedMounts<'a> {
+    workload: Workload,
+    place: Vec<Place>,
+    mounts: Vec<&'a NodeMount>,
 }
 
 fn propagation_ignored(mount: &NodeMount) -> Warning {
@@ -162,10 +173,22 @@ fn volume_elsewhere(
     Some(error.hint(format!("run `mill volume move {id} {here}`, and deploy again")))
 }
 
-fn not_allowed(workload: &Workload, place: &[Place], mounts: &[&NodeMount]) -> ApiError {
-    let paths: Vec<&str> = mounts.iter().map(|mount| mount.source.as_str()).collect();
-    let node = pinned_node(place).map_or("any node", NodeName::as_str);
-    ApiError::new(Code::BadConfig, format!("{workload} may not mount {} on {node}", paths.join(", ")))
+/// Names the mounts of all services, so that one command can grant them.
+fn not_allowed(config: &ValidConfig, closed: &[ClosedMounts<'_>]) -> ApiError {
+    let describe = |ClosedMounts { workload, place, mounts }: &ClosedMounts<'_>| {
+        let paths: Vec<&str> = mounts.iter().map(|mount| mount.source.as_str()).collect();
+        format!(
+            "{workload} may not mount {} on {}",
+            paths.join(", "),
+            pinned_node(place).map_or("any node", NodeName::as_str)
+        )
+    };
+    let hint =
+        grant_hint(closed.iter().flat_map(|it| it.mounts.iter().map(|mount| (&it.workload.name, *mount))));
+    let complaints =
+        closed.iter().take(1).flat_map(|it| config.mounts_without_node(&it.workload.name, Some(&hint)));
+    ApiError::new(Code::BadConfig, closed.iter().map(describe).collect::<Vec<_>>().join("; "))
         .because("a bind mount needs a grant, or a path within the node's setting `allow-mounts`")
-        .hint(grant_hint(&workload.name, mounts))
+        .complaints(complaints.collect())
+        .hint(hint)
 }

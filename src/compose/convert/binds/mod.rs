@@ -21,6 +21,7 @@ use super::mounts::Mount;
 use super::page::{Line, TRUE};
 use super::{Converter, Workload, differs};
 use crate::docker_socket::is_socket;
+use crate::hook_owner;
 use crate::{PathKind, paths};
 
 /// Files that give a container the time zone of the machine.
@@ -58,6 +59,14 @@ impl Converter<'_> {
         mount: Mount<'_>,
         is_relative: bool,
     ) -> Option<Line> {
+        if is_socket(mount.source)
+            && self.model.socket_users.contains(hook_owner(workload.name).unwrap_or(workload.name))
+        {
+            // A grant is for a path without links. A socket works through a read-only mount, which keeps it out of the project's data.
+            let source =
+                if mount.source == "/var/run/docker.sock" { "/run/docker.sock" } else { mount.source };
+            return Some(self.host_path(Mount { source, is_read_only: true, must_exist: true, ..mount }));
+        }
         if is_socket(mount.source) {
             self.refuse_docker_socket(mount.origin, workload.service);
             return None;

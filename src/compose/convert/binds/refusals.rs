@@ -98,7 +98,7 @@ impl Converter<'_> {
         } else if DOCKER_TOOLS.iter().any(|tool| name.starts_with(tool)) {
             "add `x-mill: {docker-socket: drop-service}` to the service: it only works with Docker"
         } else {
-            "add `x-mill: {docker-socket: drop-mount}` to run the service without the features that need Docker, or `drop-service` to leave it out"
+            "add `x-mill: {docker-socket: drop-mount}` to run the service without the features that need Docker, `drop-service` to leave it out, or `mount` if it starts containers on a Docker that the node has"
         };
         self.error(
             unsupported(origin, "Docker's socket can't be mounted")
