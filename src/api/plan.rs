@@ -209,6 +209,8 @@ pub enum WarningCode {
     VolumeNotMounted,
     /// A volume keeps its size, or may not fit.
     VolumeSize,
+    /// Another project has a volume of the same `name`. Docker would share it.
+    VolumeNotShared,
     /// A kind that this version doesn't know.
     #[default]
     #[serde(other)]

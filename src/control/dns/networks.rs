@@ -175,11 +175,22 @@ impl Names<'_> {
         if !alloc.anonymous_volumes.is_empty() {
             container.to_mut().volumes.extend(alloc.anonymous_volumes.iter().cloned());
         }
-        vec![
+        let mut names = vec![
             alloc.id.to_string(),
             hostname(&container, name, alloc.index, alloc.layer_owner()).to_lowercase(),
             format!("{project}-{name}-{}", alloc.index + 1),
-        ]
+        ];
+
+        // Docker keeps the underscores of both names.
+        let spelling = self.cluster.origins.get(project).map_or(project.as_str(), |origin| &origin.name);
+        let key = self
+            .of_service(&alloc.workload)
+            .into_iter()
+            .rfind(|alias| alias.replace('_', "-") == name.as_str());
+        names.extend(
+            key.map(|key| format!("{spelling}-{key}-{}", alloc.index + 1)).filter(|own| own.contains('_')),
+        );
+        names
     }
 
     fn client(&self, alloc: &Alloc, networks: Vec<String>) -> Option<DnsClient> {

@@ -174,6 +174,11 @@ async fn prepare<B: Backend>(
     warnings.extend(secrets.shared_with_production(server, caller, request));
     if purpose != Purpose::Run {
         grants::check_lifetime(&caller.grant, request)?;
+        warnings.extend(origin::unshared_volumes(
+            &cluster.visible_to(&caller.role),
+            &parsed.spec.name,
+            request,
+        ));
     }
     check_registries(&cluster, caller, &parsed.spec)?;
     let unavailable = pushed_images::pin(&cluster, &server.down(), &caller.role, &mut parsed.spec)?;
