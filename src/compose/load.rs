@@ -15,7 +15,7 @@ use crate::normalize::Normalizer;
 use crate::passwords::VariableNotes;
 use crate::report::{FatalError, FileKind, Report};
 use crate::substitute::Substitution;
-use crate::tree::{Map, Node, Value};
+use crate::tree::{Map, Node, Scalar, Value};
 use crate::{Files, PathKind, Purpose, Request, Variables, paths, yaml};
 
 const PROJECT_NAME: &str = "COMPOSE_PROJECT_NAME";
@@ -109,6 +109,7 @@ pub(crate) fn project(
     let mut loader = Loader { notes, keeps_variables, ..Loader::new(files, report) };
     let mut tree = loader.merge_all(documents, &Scope { directory: &directory, variables: &variables })?;
     tree.child_mut("services").into_iter().flat_map(Node::children_mut).for_each(remove_repeats);
+    variables.extend(loader.included);
     Ok(Project { name, directory, tree, variables, notes: loader.notes, environments, overlay, env_file })
 }
 
@@ -126,11 +127,11 @@ pub(crate) fn head(request: &Request, files: &dyn Files, report: &mut Report) ->
     let mut loader = Loader { notes, ..Loader::new(files, report) };
     let documents = loader.parse_all(&paths, None)?;
     // A `.env` in the working directory counts too if no file was named, since it may name them.
-    let outer = match request.files.is_empty() && request.env_files.is_empty() && *here != directory {
+    let outer = match request.files.is_empty() && request.env_files().is_empty() && *here != directory {
         true => loader.variables(&request.variables, &[], here)?,
         false => request.variables.clone(),
     };
-    let variables = if request.skips_env_file {
+    let variables = if request.lacks_env_file() {
         request.variables.clone()
     } else {
         loader.variables(&outer, &request.env_files(), &directory)?
@@ -158,6 +159,8 @@ pub(crate) struct Loader<'a> {
     /// The files and services that are being included or extended.
     trail: Vec<(PathBuf, String)>,
     keeps_variables: bool,
+    /// The variables that the secrets and configs of included projects name.
+    included: Variables,
 }
 
 /// The surroundings in which a file is read.
@@ -171,7 +174,14 @@ type Bases = BTreeMap<PathBuf, Rc<Node>>;
 
 impl<'a> Loader<'a> {
     pub(crate) fn new(files: &'a dyn Files, report: &'a mut Report) -> Self {
-        Self { files, report, notes: VariableNotes::default(), trail: vec![], keeps_variables: false }
+        Self {
+            files,
+            report,
+            notes: VariableNotes::default(),
+            trail: vec![],
+            keeps_variables: false,
+            included: Variables::new(),
+        }
     }
 
     /// Returns `outer` over the variables of the named files, or of the directory's `.env`.
@@ -293,7 +303,37 @@ impl<'a> Loader<'a> {
         let mut tree = self.merge_all(documents, &Scope { directory: &directory, variables: &variables })?;
         self.trail.pop();
         tree.remove("name");
+        self.resolve_included(&mut tree, &variables);
         Ok(tree)
+    }
+
+    /// Applies an included project's variables where its files name them without a `$`.
+    fn resolve_included(&mut self, tree: &mut Node, variables: &Variables) {
+        let services = tree.child_mut("services").into_iter().flat_map(Node::children_mut);
+        let environment =
+            services.filter_map(|service| service.child_mut("environment")?.map_mut()).flatten();
+        for (name, node) in environment.filter(|(_, node)| node.scalar().is_none() && !self.keeps_variables) {
+            if let Some(value) = variables.get(name)
+                && self.report.spend(value.len(), node.span).is_ok()
+            {
+                let mut scalar = Scalar::default();
+                scalar.push(value, Some(name));
+                node.value = Value::Scalar(scalar);
+            }
+        }
+
+        for node in
+            tree.entries("secrets").chain(tree.entries("configs")).filter_map(|(_, it)| it.get("environment"))
+        {
+            let Some(value) = variables.get(node.text()) else { continue };
+            if self.included.entry(node.text().to_owned()).or_insert_with(|| value.clone()) != value {
+                let message = format!("another included project has a different {}", quote(node.text()));
+                self.report.error(
+                    RawDiagnostic::new(Code::ComposeUnsupported, node.span, message)
+                        .hint("rename one of the variables"),
+                );
+            }
+        }
     }
 
     /// Merges a service over the one that it extends.

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use mill_model::choices::DeployChoices;
 
 use crate::load::Loader;
+use crate::normalize::flag;
 use crate::report::Report;
 use crate::{Environment, Files, PathKind, Request, Variables, paths};
 
@@ -27,19 +28,16 @@ impl Request {
             return self.files.iter().map(|file| paths::absolute(file, here)).collect();
         }
         // Errors in the variables are reported when the project is read.
-        let variables = if self.skips_env_file {
+        let variables = if self.lacks_env_file() {
             Ok(self.variables.clone())
         } else {
             Loader::new(files, &mut Report::new(here)).variables(&self.variables, &self.env_files(), here)
         };
-        if let Some(named) = variables
-            .as_ref()
-            .unwrap_or(&self.variables)
-            .get("COMPOSE_FILE")
-            .filter(|named| !named.is_empty())
-        {
+        let variables = variables.as_ref().unwrap_or(&self.variables);
+        if let Some(named) = variables.get("COMPOSE_FILE").filter(|named| !named.is_empty()) {
+            let separator = variables.get("COMPOSE_PATH_SEPARATOR").filter(|text| !text.is_empty());
             return named
-                .split(if cfg!(windows) { ';' } else { ':' })
+                .split(separator.map_or(if cfg!(windows) { ";" } else { ":" }, String::as_str))
                 .map(|file| paths::absolute(file, here))
                 .collect();
         }
@@ -78,7 +76,7 @@ impl Request {
         let choices = self.choices();
         let mut refined = Self {
             variables: Variables::new(),
-            skips_env_file: choices.skips_env_file && self.env_files.is_empty(),
+            skips_env_file: choices.skips_env_file && self.env_files().is_empty(),
             ..self.clone()
         };
         if let Some(environment) = environment {
@@ -109,8 +107,24 @@ impl Request {
         self.files.iter().any(|file| is_override(file))
     }
 
-    pub(crate) fn env_files(&self) -> Vec<PathBuf> {
-        self.env_files.iter().map(|file| paths::absolute(file, &self.working_directory)).collect()
+    /// Returns the files of `--env-file`, else those of `COMPOSE_ENV_FILES`.
+    pub fn env_files(&self) -> Vec<PathBuf> {
+        let mut named: Vec<&Path> = self.env_files.iter().map(PathBuf::as_path).collect();
+        if named.is_empty()
+            && let Some(list) = self.variables.get("COMPOSE_ENV_FILES")
+        {
+            named.extend(list.split(',').filter(|name| !name.is_empty()).map(Path::new));
+        }
+        named.into_iter().map(|file| paths::absolute(file, &self.working_directory)).collect()
+    }
+
+    /// Returns true if no variables are read from a file.
+    pub(crate) fn lacks_env_file(&self) -> bool {
+        let is_disabled = self
+            .variables
+            .get("COMPOSE_DISABLE_ENV_FILE")
+            .is_some_and(|value| value == "1" || flag(value) == Some(true));
+        self.skips_env_file || is_disabled && self.env_files().is_empty()
     }
 }
 

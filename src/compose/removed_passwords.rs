@@ -15,7 +15,7 @@ impl Request {
     /// Returns the files that variables are read from.
     pub(crate) fn present_env_files(&self, directory: &Path, files: &dyn Files) -> Vec<String> {
         let mut named = self.env_files();
-        if named.is_empty() && !self.skips_env_file && !self.choices().skips_env_file {
+        if named.is_empty() && !self.lacks_env_file() && !self.choices().skips_env_file {
             named.push(directory.join(".env"));
         }
         named

@@ -258,7 +258,7 @@ impl Up<'_> {
     }
 
     fn reads_default_env_file(&self) -> bool {
-        matches!(&self.format, Format::Compose(files) if files.request.env_files.is_empty())
+        matches!(&self.format, Format::Compose(files) if files.request.env_files().is_empty())
     }
 
     const fn build(&self) -> BuildArgs {
