@@ -85,6 +85,9 @@ pub(super) fn misread(wrong: &clap::Error, args: &[OsString]) -> Option<CliError
         return None;
     }
     let Some(ContextValue::String(typed)) = wrong.get(ContextKind::InvalidSubcommand) else { return None };
+    if command_of(args) == Some("compose") {
+        return compose::unsupported::explain(typed);
+    }
     let line = args.iter().skip(1).filter(|arg| !is_option(arg));
     let line: Vec<String> = line.map(|arg| arg.to_string_lossy().into_owned()).collect();
     if line.first() == Some(typed) {

@@ -27,6 +27,7 @@ mod run_ports;
 mod stop;
 mod target;
 mod template;
+pub(super) mod unsupported;
 mod up;
 
 use std::cell::RefCell;
