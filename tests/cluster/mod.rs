@@ -12,6 +12,7 @@ mod backups;
 mod certificates;
 mod client;
 mod cloud;
+mod compose_commands;
 mod deletions;
 mod devices;
 mod disks;

@@ -7,6 +7,7 @@ mod document;
 mod domains;
 mod environments;
 mod imports;
+mod like_docker;
 mod mount_kinds;
 mod networks;
 mod properties;

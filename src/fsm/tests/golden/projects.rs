@@ -8,7 +8,7 @@ use mill_model::names::VolumeName;
 use mill_model::node::parse_label;
 use mill_model::route::{ForwardAuth, Route};
 use mill_model::spec::AnonymousVolume;
-use mill_model::spec::NodeMount;
+use mill_model::spec::{NodeMount, OneOff};
 use mill_model::{Bytes, RunAction};
 
 use super::*;
@@ -61,6 +61,36 @@ pub(super) fn changes_a_project(author: &mut Author) {
     assert!(author.cluster.secret(&secret).is_some());
     undoes_a_purge(author);
     limits_a_preview(author);
+    creates_without_starting(author);
+}
+
+/// A service and the task that it needs are stored, and the task runs once as a one-off container.
+fn creates_without_starting(author: &mut Author) {
+    let project: ProjectName = "created".parse().unwrap();
+    let task = TaskSpec::new(name(1), "r.test/app:v1".parse().unwrap());
+    let service = ServiceSpec {
+        depends_on: vec![name(1)],
+        optional_dependencies: vec![name(1)],
+        restarts_with: vec![name(1)],
+        ..ServiceSpec::new(name(0), task.container.image.clone())
+    };
+    let target = ProjectSpec { name: project.clone(), services: vec![service], tasks: vec![task.clone()] };
+    let actions = [name(0), name(1)].map(|name| (name, RunAction::Stop)).into();
+    author.writes(4, Command::BeginDeploy(deploy(DeployKind::Up { actions }, target)));
+    let deploy = author.cluster.active_deploy(&project).unwrap().id;
+    author.writes(4, Command::AdvanceStep { deploy, name: name(1), state: StepState::Done, reason: None });
+    finish(author, &project);
+    assert!(author.cluster.projects[&project].tasks[&name(1)].is_pending);
+
+    let spec = Arc::new(TaskSpec {
+        one_off: Some(OneOff { service: name(0), kept: true }),
+        optional_dependencies: vec![name(0)],
+        ..task
+    });
+    author.writes(
+        4,
+        Command::SpawnTask { id: AllocId::derive(&name(1), 27), project, spec, by: "ann".to_owned() },
+    );
 }
 
 /// A token with a grant deploys a preview, and one more replica is over its budget.
