@@ -111,7 +111,7 @@ fn wrong_ways(laptop: &Mill, token: &str, registry: &str) -> Result<(), Failed> 
         ("half a token", Some("mill_t_12"), API, 2, "the token can't be used"),
         ("no token", None, API, 2, "there is no token for"),
         ("a port that speaks no TLS", Some(token), plain.as_str(), 3, "doesn't speak TLS"),
-        ("an address without TLS", Some(token), http.as_str(), 2, "isn't `https`"),
+        ("an address without TLS", Some(token), http.as_str(), 2, "neither `https` nor `ssh`"),
         ("an address without a machine", Some(token), nowhere, 3, "can't be reached"),
     ] {
         let asking =
