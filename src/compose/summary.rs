@@ -60,6 +60,8 @@ impl Model {
             must_be_healthy: node.text_at("condition") == "service_healthy",
             is_required: node.text_at("required") != "false",
         };
+        let owner =
+            service.get("network_mode").and_then(|mode| Some((mode.text().strip_prefix("service:")?, mode)));
         let replicas = service.get("deploy.replicas").or(service.get("scale"));
         Some(ServiceSummary {
             key: key.to_owned(),
@@ -68,6 +70,7 @@ impl Model {
             profiles: service.items("profiles").iter().map(|profile| profile.text().to_owned()).collect(),
             dependencies: dependencies(service)
                 .into_iter()
+                .chain(owner)
                 .filter(|(key, _)| !self.dropped.contains_key(*key))
                 .map(dependency)
                 .collect(),

@@ -276,3 +276,21 @@ fn admin_grants_outside_paths_with_one_answer() {
         project.root.expect("compose up -d", Exit::Failed).await;
     });
 }
+
+#[test]
+fn service_in_another_network_needs_its_owner() {
+    run_test(async || {
+        let project = Project::new(
+            "services:
+  vpn: {image: registry.test/vpn:v1}
+  migrate: {image: registry.test/migrate:v1, network_mode: 'service:vpn'}
+",
+        )
+        .await;
+        for line in ["compose up -d --no-deps migrate", "compose run -d --no-deps migrate"] {
+            let error = project.root.expect(line, Exit::Failed).await;
+            assert!(error.contains("the network of vpn, which isn't running"), "{error}");
+        }
+        assert_eq!(project.starts("compose run -d migrate").await, "vpn migrate");
+    });
+}

@@ -21,6 +21,7 @@ use crate::error::CliError;
 use crate::exec::task_input::InputMode;
 use crate::exec::terminal;
 use crate::image::{BuildArgs, PendingBuilds};
+use crate::project::sidecars;
 use crate::project::{UpOptions, links, mounts};
 use crate::readiness::{self, Patience};
 use crate::ui::Ui;
@@ -184,6 +185,7 @@ async fn begin(
     if !args.no_deps {
         start_dependencies(ui, target, service, args).await?;
     }
+    sidecars::require_owners(&api, &deployment.spec, |name| *name == service.name).await?;
     one_offs::tidy(ui, &api, target, args.remove_orphans || target.is_set("COMPOSE_REMOVE_ORPHANS")).await?;
     mounts::prepare(ui, &api, &deployment).await?;
     let request = RunRequest {
@@ -191,7 +193,8 @@ async fn begin(
         config: deployment.request.clone(),
         service: service.name.clone(),
         name,
-        stdin: input != InputMode::Closed,
+        // A detached shell must keep waiting for input.
+        stdin: args.detach || input != InputMode::Closed,
         tty: input == InputMode::Terminal,
     };
     let task = api.call(RUN, &(), &request).await.map_err(|error| deployment.refused(error))?;

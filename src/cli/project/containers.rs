@@ -9,7 +9,7 @@ use mill_compose::hook_owner;
 use mill_model::{Phase, ProjectSpec, RunAction, TaskSpec, VolumeId, WorkloadName};
 
 use super::down::Down;
-use super::{UpOptions, exited};
+use super::{UpOptions, exited, sidecars};
 use crate::config_file::Deployment;
 use crate::error::CliError;
 use crate::exit::Exit;
@@ -52,6 +52,9 @@ impl ComposeOptions {
             return Ok(());
         }
 
+        if options.no_deps && !self.no_start {
+            sidecars::require_owners(api, &deployment.spec, |name| options.names(name)).await?;
+        }
         deployment.request.no_recreate = self.no_recreate;
         deployment.request.actions.clear();
         let mut deployed = api.services().await?;

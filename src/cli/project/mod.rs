@@ -14,6 +14,7 @@ mod reload;
 pub(crate) mod rollback;
 pub(crate) mod run_state;
 mod scaling;
+pub(crate) mod sidecars;
 pub(crate) mod up;
 mod up_options;
 

@@ -21,7 +21,7 @@ pub(crate) struct UpOptions {
 
     /// Don't deploy the dependencies of the named services
     #[arg(long)]
-    no_deps: bool,
+    pub(super) no_deps: bool,
 
     /// Replace the containers even if nothing has changed. With SERVICE, only those of the named services
     #[arg(long)]
