@@ -310,8 +310,7 @@ impl<D: Drivers> Alloc<D> {
         let assignment = self.life.assignment().clone();
         let grace = self.life.grace();
         let commands = async move {
-            checker.pre_stop(&assignment, grace).await;
-            Input::PreStopEnded { incarnation }
+            Input::PreStopEnded { incarnation, failure: checker.pre_stop(&assignment, grace).await }
         };
         self.tasks.insert("signal", ctx.spawn_task("pre-stop", commands, Msg::Came));
     }

@@ -29,10 +29,12 @@ impl<D: Drivers> Checker<D> {
     }
 
     /// Runs the `pre-stop` commands for at most `grace`.
-    pub(super) async fn pre_stop(&self, assignment: &Assignment, grace: Duration) {
-        if let Err(reason) = self.run_hooks(&assignment.container.options.pre_stop, grace, assignment).await {
-            warn!(container = %self.name, reason, "a pre-stop command failed");
-        }
+    pub(super) async fn pre_stop(&self, assignment: &Assignment, grace: Duration) -> Option<Failure> {
+        let reason = self.run_hooks(&assignment.container.options.pre_stop, grace, assignment).await.err()?;
+        // The command may be the one that shuts the program down, and end with it.
+        self.runs().await.ok()?;
+        warn!(container = %self.name, reason, "a pre-stop command failed");
+        Some(Failure::Runtime { detail: format!("its pre-stop command failed: {reason}") })
     }
 
     pub(super) async fn send_stop_signal(&self, timings: &Timings) {

@@ -2,7 +2,7 @@
 
 use mill_api::tokens::CreateToken;
 use mill_cli::Exit;
-use mill_drivers::containers::Script;
+use mill_drivers::containers::{ExecOutcome, Script};
 use mill_model::RoleName;
 
 use super::client::{Client, only_node, run_test};
@@ -292,5 +292,21 @@ fn service_in_another_network_needs_its_owner() {
             assert!(error.contains("the network of vpn, which isn't running"), "{error}");
         }
         assert_eq!(project.starts("compose run -d migrate").await, "vpn migrate");
+    });
+}
+
+#[test]
+fn failed_pre_stop_hook_fails_the_command() {
+    run_test(async || {
+        let project =
+            Project::new("services: {db: {image: registry.test/db:v1, pre_stop: [{command: flush}]}}").await;
+        let exec = ExecOutcome { code: 3, output: "disk full".to_owned() };
+        project.node.fakes.containers.script("db", Script { exec, ..Script::default() });
+        for line in ["compose stop", "compose down"] {
+            project.starts("compose up -d").await;
+            let error = project.root.expect(line, Exit::Failed).await;
+            assert!(error.contains("`flush` exited with code 3: disk full"), "{error}");
+            project.root.expect(line, Exit::Ok).await;
+        }
     });
 }

@@ -82,9 +82,10 @@ impl AllocStateMachine {
         }
     }
 
-    pub(super) fn pre_stop_ended(&mut self, incarnation: Incarnation) {
+    pub(super) fn pre_stop_ended(&mut self, incarnation: Incarnation, failure: Option<Failure>) {
         let is_stopping = self.phase() == Phase::Stopping && self.container == Container::Running;
         if incarnation == self.current() && is_stopping && !self.timers.contains_key(&TimerKind::Kill) {
+            self.record.status.ailment = failure;
             self.signal();
         }
     }

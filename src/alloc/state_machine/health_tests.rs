@@ -136,7 +136,7 @@ fn stop_signal_follows_the_pre_stop_commands_even_if_the_daemon_dies_meanwhile()
 
     let story = story.restarted(Duration::from_secs(600), running());
     assert!(story.has(&commands) && !story.has(&signal));
-    let story = story.after(Input::PreStopEnded { incarnation: ONE });
+    let story = story.after(Input::PreStopEnded { incarnation: ONE, failure: None });
     assert!(story.has(&signal));
 
     let story = story.restarted(Duration::from_secs(1), running());

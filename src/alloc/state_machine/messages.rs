@@ -69,7 +69,7 @@ pub enum Input {
     /// The program has opened ports that its config doesn't declare. These are all of them.
     Opened { incarnation: Incarnation, ports: Vec<MappedPort> },
     /// The `pre-stop` commands have ended, with any result.
-    PreStopEnded { incarnation: Incarnation },
+    PreStopEnded { incarnation: Incarnation, failure: Option<Failure> },
     /// Nothing is left of a container.
     Removed { incarnation: Incarnation },
     /// A container couldn't be removed.

@@ -245,7 +245,7 @@ impl AllocStateMachine {
                     self.end(StopCause::Restart);
                 }
             }
-            Input::PreStopEnded { incarnation } => self.pre_stop_ended(incarnation),
+            Input::PreStopEnded { incarnation, failure } => self.pre_stop_ended(incarnation, failure),
             Input::Checked { incarnation, result } => self.checked(incarnation, result),
             Input::Located { incarnation, seen } => self.located(incarnation, seen),
             Input::Opened { incarnation, ports } => self.opened(incarnation, ports),
@@ -301,7 +301,10 @@ impl AllocStateMachine {
         if self.phase() != phase {
             self.record.status.phase = phase;
             self.record.status.since = self.now;
-            self.record.status.ailment = None;
+            // A failed `pre-stop` command stays visible after the stop.
+            if phase != Phase::Stopped {
+                self.record.status.ailment = None;
+            }
         }
     }
 

@@ -25,6 +25,7 @@ mod run;
 mod run_changes;
 mod run_ports;
 mod stop;
+mod stop_hooks;
 mod target;
 mod template;
 pub(super) mod unsupported;

@@ -10,6 +10,7 @@ use mill_api::tasks::SignalRequest;
 use mill_model::{Workload, WorkloadName};
 
 use super::containers::{Containers, definition, deployed_spec, state};
+use super::stop_hooks::StopHooks;
 use super::{Target, on_stderr};
 use crate::error::CliError;
 use crate::exit::Exit;
@@ -129,7 +130,10 @@ fn run_options(target: &Target<'_>, services: Vec<Service>, grace: Option<Durati
 }
 
 pub(super) async fn stop(ui: &mut Ui<'_>, target: &Target<'_>, args: &StopArgs) -> Result<(), CliError> {
-    stop_named(ui, target, &args.services, args.grace.get()).await
+    let api = target.invocation.api()?;
+    let hooks = StopHooks::find(&api, target).await?;
+    stop_named(ui, target, &args.services, args.grace.get()).await?;
+    hooks.check(ui, &api, target, args.grace.get()).await
 }
 
 pub(super) async fn stop_named(

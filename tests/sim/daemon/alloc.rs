@@ -209,7 +209,10 @@ impl World {
                 Effect::Watch { incarnation } => self.watch(alloc, incarnation)?,
                 Effect::PreStop { incarnation } => {
                     self.tally.pre_stops += 1;
-                    let letter = SimMessage::Input { task: None, input: Input::PreStopEnded { incarnation } };
+                    let letter = SimMessage::Input {
+                        task: None,
+                        input: Input::PreStopEnded { incarnation, failure: None },
+                    };
                     let pause = self.dice.between(1, 3000);
                     self.due_in(pause, Due::Letter(MailboxId::Alloc(alloc.clone()), letter));
                 }
