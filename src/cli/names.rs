@@ -5,6 +5,7 @@ use mill_api::Api;
 use mill_api::allocs::{AllocQuery, WorkloadKind};
 use mill_api::names::in_mill;
 use mill_api::services::Service;
+use mill_config::authoring::likeness;
 use mill_model::{ProjectName, VolumeId};
 
 use super::compose::deployed_spec;
@@ -15,6 +16,11 @@ use super::workload;
 
 pub(super) fn parse_project(text: &str) -> Result<ProjectName, String> {
     in_mill(text).parse().map_err(|error| format!("{error}"))
+}
+
+/// Shortens a long name, as that of a directory or in a file is shortened.
+pub(super) fn parse_long_project(text: &str) -> Result<ProjectName, String> {
+    parse_project(likeness(text).as_deref().filter(|_| !text.contains('/')).unwrap_or(text))
 }
 
 pub(super) fn parse_volume(text: &str) -> Result<VolumeId, String> {

@@ -310,3 +310,18 @@ fn failed_pre_stop_hook_fails_the_command() {
         }
     });
 }
+
+#[test]
+fn long_project_name_never_selects_another_project() {
+    run_test(async || {
+        let project = Project::new("services: {db: {image: registry.test/db:v1}}").await;
+        let name = "a".repeat(40);
+        assert_eq!(project.starts(&format!("compose -p {name}-1 up -d")).await, "db");
+        for command in ["up -d", "down -v", "stop"] {
+            let error = project.root.expect(&format!("compose -p {name}-2 {command}"), Exit::Failed).await;
+            assert!(error.contains("would be one project"), "{error}");
+        }
+        let listed = project.root.expect(&format!("compose -p {name}-1 --compatibility ps"), Exit::Ok).await;
+        assert!(listed.contains(&format!("{name}-1_db_1")), "{listed}");
+    });
+}

@@ -42,7 +42,7 @@ pub(crate) use self::list::{PsArgs, list_containers};
 pub(crate) use self::project::{ComposeFiles, ComposeProject};
 use self::target::Target;
 pub(super) use self::target::find_service;
-use super::config_file::SourceArgs;
+use super::config_file::{ProjectSpelling, SourceArgs};
 use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::exit::Exit;
@@ -59,6 +59,7 @@ const COMPOSE_VERSION: &str = "2.40.0";
 #[derive(Debug, Args)]
 #[command(
     mut_arg("environment", |arg| crate::connection::long_environment(arg).global(true)),
+    mut_arg("project", |arg| arg.value_parser(ProjectSpelling::parse_long)),
     mut_arg("like", |arg| arg.global(true)),
     mut_arg("json", |arg| arg.global(true)),
     mut_arg("context", |arg| arg.global(true)),
@@ -73,8 +74,12 @@ pub(crate) struct ComposeArgs {
     #[arg(long, hide = true, aliases = ["ansi", "parallel"], allow_negative_numbers = true)]
     progress: Vec<String>,
 
-    #[arg(long, hide = true, aliases = ["compatibility", "no-ansi", "verbose"], action = clap::ArgAction::Count)]
+    #[arg(long, hide = true, aliases = ["no-ansi", "verbose"], action = clap::ArgAction::Count)]
     all_resources: u8,
+
+    /// Join the parts of container names with `_`, as Compose 1 did
+    #[arg(long, hide = true)]
+    compatibility: bool,
 
     /// Use Docker's defaults also where Mill 0.2 had others. A link named `docker-compose` sets this
     #[arg(long, hide = true)]
@@ -184,7 +189,9 @@ async fn run_on_project(
     let mut target = Target::find(&args.source, invocation)?;
     target.is_dry_run = args.dry_run;
     target.is_linked = args.as_docker;
+    target.has_old_names = args.compatibility || target.is_set("COMPOSE_COMPATIBILITY");
     let target = &target;
+    identity::check_shortened(target).await?;
     if args.command.changes_project() {
         crate::target_line::announce(ui, Some(&target.project))?;
     }

@@ -11,7 +11,7 @@ use super::{ComposeFiles, identity};
 use crate::config_file::SourceArgs;
 use crate::error::CliError;
 use crate::invocation::Invocation;
-use crate::names::parse_project;
+use crate::names::parse_long_project;
 use crate::ui::Ui;
 
 pub(super) struct Target<'a> {
@@ -30,6 +30,8 @@ pub(super) struct Target<'a> {
     pub(super) is_dry_run: bool,
     /// True if the program was called as `docker-compose`.
     pub(super) is_linked: bool,
+    /// True for the container names of Compose 1.
+    pub(super) has_old_names: bool,
 }
 
 impl<'a> Target<'a> {
@@ -40,7 +42,7 @@ impl<'a> Target<'a> {
             && let Some(spelling) =
                 named.request.project.or_else(|| invocation.shell().variable("COMPOSE_PROJECT_NAME"))
         {
-            let project = parse_project(&spelling)
+            let project = parse_long_project(&spelling)
                 .map_err(|reason| CliError::usage("COMPOSE_PROJECT_NAME is invalid").because(reason))?;
             return Ok(Self { spelling, ..Self::without_files(project, invocation) });
         }
@@ -59,6 +61,7 @@ impl<'a> Target<'a> {
             variables: model.variables().clone(),
             is_dry_run: false,
             is_linked: false,
+            has_old_names: false,
             files: Some(files),
             is_whole,
         })
@@ -81,6 +84,7 @@ impl<'a> Target<'a> {
             services: vec![],
             is_dry_run: false,
             is_linked: false,
+            has_old_names: false,
             variables: invocation.shell().variables.clone(),
             is_whole: true,
         }
@@ -121,7 +125,10 @@ impl<'a> Target<'a> {
     /// Returns the name that Docker Compose gives a replica.
     pub(super) fn replica_name(&self, service: &WorkloadName, index: u32) -> String {
         let named = self.summary(service).map(|it| it.container_name.clone()).filter(|name| !name.is_empty());
-        named.unwrap_or_else(|| format!("{}-{}-{}", self.spelling, self.key(service), index + 1))
+        let separator = if self.has_old_names { "_" } else { "-" };
+        named.unwrap_or_else(|| {
+            [self.spelling.as_str(), self.key(service), &(index + 1).to_string()].join(separator)
+        })
     }
 
     pub(super) fn container_name(&self, alloc: &Alloc) -> String {

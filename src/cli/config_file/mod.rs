@@ -24,7 +24,7 @@ use mill_model::choices::ServicePort;
 use mill_model::{ImageRef, ProjectName, ProjectSpec, WorkloadName};
 
 pub(crate) use self::pull::{Pull, PullPolicy, adopted_tag};
-pub(crate) use self::source::{ComposeChanges, Format, SourceArgs};
+pub(crate) use self::source::{ComposeChanges, Format, ProjectSpelling, SourceArgs};
 use super::compose::{ComposeFiles, ComposeProject};
 use super::error::{CliError, draw};
 use super::exit::Exit;

@@ -13,7 +13,7 @@ use super::kdl::ConfigText;
 use crate::compose::ComposeFiles;
 use crate::error::CliError;
 use crate::invocation::Invocation;
-use crate::names::parse_project;
+use crate::names::{parse_long_project, parse_project};
 
 /// Options that name a project's files.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
@@ -46,7 +46,7 @@ pub(crate) struct SourceArgs {
 
 /// A project's name as it was typed, and in Mill.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct ProjectSpelling {
+pub(crate) struct ProjectSpelling {
     typed: String,
     name: ProjectName,
 }
@@ -54,6 +54,11 @@ pub(super) struct ProjectSpelling {
 impl ProjectSpelling {
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         Ok(Self { typed: text.to_owned(), name: parse_project(text)? })
+    }
+
+    /// Also accepts a name that Mill has to shorten. The command must then check that it isn't another project's.
+    pub(crate) fn parse_long(text: &str) -> Result<Self, String> {
+        Ok(Self { typed: text.to_owned(), name: parse_long_project(text)? })
     }
 }
 
