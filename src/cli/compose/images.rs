@@ -16,6 +16,7 @@ use crate::error::CliError;
 use crate::exec::variables;
 use crate::exit::Exit;
 use crate::image::{self, PendingBuilds};
+use crate::machines::interruptible;
 use crate::ui::Ui;
 
 /// Resolve image tags for the next `up` or `run`
@@ -91,9 +92,13 @@ pub(super) struct BuildArgs {
     #[arg(long)]
     with_dependencies: bool,
 
-    /// Ignored: these only affect Docker's own output and speed
-    #[arg(short, long, hide = true, aliases = ["parallel", "force-rm", "compress"], action = clap::ArgAction::Count)]
-    quiet: u8,
+    /// Don't print the builder's output
+    #[arg(short, long)]
+    quiet: bool,
+
+    /// Ignored: these only affect Docker's own speed
+    #[arg(long, hide = true, aliases = ["force-rm", "compress"], action = clap::ArgAction::Count)]
+    parallel: u8,
 
     #[arg(long, hide = true)]
     progress: Option<String>,
@@ -208,10 +213,10 @@ pub(super) async fn build(ui: &mut Ui<'_>, target: &Target<'_>, args: &BuildArgs
         &api,
         target.invocation.shell(),
         &mut deployment,
-        &image::BuildArgs::forced(),
+        &image::BuildArgs::forced(!args.quiet),
     )
     .await?;
-    on_stderr(ui, async |ui| builds.run(ui, &api, &mut deployment).await).await?;
+    interruptible(Box::pin(on_stderr(ui, async |ui| builds.run(ui, &api, &mut deployment).await))).await?;
 
     // The next `up` takes the image that was pulled or built last.
     let mut images = deployment.request.images;

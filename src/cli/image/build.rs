@@ -41,6 +41,9 @@ pub(crate) struct BuildArgs {
     #[arg(skip)]
     reuses_latest: bool,
 
+    #[arg(skip)]
+    shows_output: bool,
+
     /// Push built images that have an `image` name to their registry instead of the cluster
     #[arg(long)]
     registry: bool,
@@ -48,8 +51,8 @@ pub(crate) struct BuildArgs {
 
 impl BuildArgs {
     /// Options that build every image.
-    pub(crate) fn forced() -> Self {
-        Self { build: true, reuses_latest: true, ..Self::default() }
+    pub(crate) fn forced(shows_output: bool) -> Self {
+        Self { build: true, shows_output, reuses_latest: true, ..Self::default() }
     }
 
     pub(crate) const fn policy(self) -> BuildPolicy {
@@ -75,6 +78,7 @@ pub(crate) struct PendingBuilds {
     builds: Vec<PlannedBuild>,
     known: Option<Images>,
     to_registry: bool,
+    shows_output: bool,
 }
 
 impl PendingBuilds {
@@ -93,7 +97,14 @@ impl PendingBuilds {
             .for_each(|build| build.users.retain(|user| !deployment.request.images.contains_key(user)));
         let files = PendingFiles::find(api, deployment).await?;
         let local = Box::pin(LocalImages::find(ui, api, shell, deployment)).await?;
-        let mut pending = Self { files, local, builds: vec![], known: None, to_registry: args.registry };
+        let mut pending = Self {
+            files,
+            local,
+            builds: vec![],
+            known: None,
+            to_registry: args.registry,
+            shows_output: args.shows_output,
+        };
         if all.iter().all(|build| build.users.is_empty()) {
             return Ok(pending);
         }
@@ -178,8 +189,14 @@ impl PendingBuilds {
 
         let widths = deployment.spec.services.iter().map(|service| service.name.as_str().len());
         let steps = Steps::new(ui, widths.max().unwrap_or_default());
-        let mut run =
-            BuildRun { ui, api, steps, project: deployment.spec.name.clone(), platform: known.platform };
+        let mut run = BuildRun {
+            ui,
+            api,
+            steps,
+            project: deployment.spec.name.clone(),
+            platform: known.platform,
+            shows_output: self.shows_output,
+        };
         let images = match choose_site(&run, &self.builds, self.to_registry).await? {
             BuildSite::Local(builder) => {
                 local_build::run(&mut run, builder, &self.builds, self.to_registry).await?
@@ -205,9 +222,20 @@ pub(super) struct BuildRun<'a, 'ui> {
     pub(super) steps: Steps,
     pub(super) project: ProjectName,
     pub(super) platform: String,
+    /// True if all lines of a local builder are printed.
+    shows_output: bool,
 }
 
 impl BuildRun<'_, '_> {
+    pub(super) fn show(&mut self, line: &str) {
+        if self.shows_output {
+            // The end of the step reports a closed output.
+            let _ = self.steps.say(self.ui, line);
+        } else {
+            self.steps.update(line);
+        }
+    }
+
     pub(super) fn repository(&self, planned: &PlannedBuild) -> Workload {
         Workload { project: self.project.clone(), name: planned.build.name.clone() }
     }

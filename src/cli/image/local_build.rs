@@ -33,11 +33,11 @@ pub(super) async fn run<'a>(
 
         if !planned.is_sent {
             run.steps.begin(run.ui, repository.name.as_str(), "building")?;
-            builder.build_locally(build, &mut |line| run.steps.update(line)).await.map_err(failed)?;
+            builder.build_locally(build, &mut |line| run.show(line)).await.map_err(failed)?;
             run.steps.end(run.ui, "built", "as a base image")?;
         } else if published.is_some() {
             run.steps.begin(run.ui, repository.name.as_str(), "building")?;
-            builder.publish(build, &mut |line| run.steps.update(line)).await.map_err(failed)?;
+            builder.publish(build, &mut |line| run.show(line)).await.map_err(failed)?;
             run.steps.end(run.ui, "pushed", &name)?;
             let invalid = |error| CliError::usage(format!("`{name}` names no image")).source(&error);
             images.push((planned, name.parse().map_err(invalid)?));
@@ -69,7 +69,7 @@ async fn build_and_export(
     let open = |archive| LocalImage::from_file(archive, build.platform).map_err(|error| failed(error.into()));
 
     run.steps.begin(run.ui, repository.name.as_str(), "building")?;
-    let archive = builder.build(build, &mut |line| run.steps.update(line)).await.map_err(failed)?;
+    let archive = builder.build(build, &mut |line| run.show(line)).await.map_err(failed)?;
     run.steps.end(run.ui, "built", &format!("with {}", builder.program()))?;
     if let Some(archive) = archive {
         return open(archive);

@@ -48,8 +48,12 @@ impl Steps {
     }
 
     pub(crate) fn warn(&mut self, ui: &mut Ui<'_>, message: &str) -> Result<(), CliError> {
+        self.say(ui, &format!("warning: {message}"))
+    }
+
+    pub(crate) fn say(&mut self, ui: &mut Ui<'_>, line: &str) -> Result<(), CliError> {
         self.clear();
-        ui.say(&format!("warning: {}", printable(message)))
+        ui.say(&printable(line))
     }
 
     fn clear(&mut self) {

@@ -31,7 +31,7 @@ use crate::exit::Exit;
 use crate::follow::interrupted;
 
 /// Runs work until Ctrl-C or SIGTERM. From here on Ctrl-C no longer ends a prompt, so all questions come before.
-async fn interruptible<T>(work: impl Future<Output = Result<T, CliError>>) -> Result<T, CliError> {
+pub(crate) async fn interruptible<T>(work: impl Future<Output = Result<T, CliError>>) -> Result<T, CliError> {
     tokio::select! {
         // `ssh` gets the signal too, and its failure is not the cause.
         biased;
