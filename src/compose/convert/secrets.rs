@@ -56,6 +56,24 @@ impl<'a> Converter<'a> {
             block.fields.push(Line::new(name, node.key).value(template(&value)));
         }
         workload.lines.extend((!block.fields.is_empty()).then_some(block));
+        self.warn_of_unset_variables(workload);
+    }
+
+    /// Warns once, when `mill compose` creates the service.
+    fn warn_of_unset_variables(&mut self, workload: &Workload<'_>) {
+        let mut variables = workload.service.entries("environment");
+        if self.model.defaults(workload.name).is_none()
+            && let Some((name, node)) = variables.find(|(_, node)| node.scalar().is_none())
+        {
+            self.warning(
+                differs(
+                    node.key,
+                    format!("unset variables such as {} keep their values from the image", quote(name)),
+                )
+                .because("Docker would remove them from the container")
+                .hint("give a variable an empty value if the image's must not apply"),
+            );
+        }
     }
 
     pub(super) fn words(&mut self, workload: &Workload<'_>, words: &[Node]) -> Vec<Template> {

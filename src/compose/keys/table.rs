@@ -97,7 +97,7 @@ pub(crate) const KEYS: &[Key] = keys! {
         "deploy" Map(No), SAME;
         "build" Map(Keys(&["context"])), Honoured("See [Images](#images).");
         "command entrypoint" Words, Honoured("An empty `entrypoint` needs a `command`.");
-        "environment" Pairs, Honoured("A service with one port gets `PORT`, unless the file or the image sets it. Dates are passed as written.");
+        "environment" Pairs, Honoured("A service with one port gets `PORT`, unless the file or the image sets it. Dates are passed as written. A variable without a value keeps the image's.");
         "env_file" Maps(Keys(&["path"])), SAME;
         "restart" Text, Honoured("See [Services and tasks](#services-and-tasks).");
         "scale" Number, SAME;
