@@ -19,6 +19,9 @@ use crate::ui::{Ui, image, printable};
 /// Runs in the container, from the node's BusyBox.
 const PS: [&str; 4] = ["busybox", "ps", "-o", "user,pid,ppid,tty,rss,args"];
 
+/// The beginning of the processes with which Mill runs a command, such as `PS`.
+const EXEC_HELPER: &str = "/dev/mill/init exec-";
+
 /// Enough for the 4,096 processes that a container may have by default.
 const PS_BYTES_MAX: usize = 8 << 20;
 
@@ -62,6 +65,7 @@ pub(super) async fn top(ui: &mut Ui<'_>, target: &Target<'_>, args: &TopArgs) ->
             let words: Vec<&str> = line.split_whitespace().collect();
             if let [user, pid, parent, tty, memory, command @ ..] = words.as_slice()
                 && !command.ends_with(&PS)
+                && !command.join(" ").starts_with(EXEC_HELPER)
             {
                 rows.push(json!({
                     "Service": target.key(service_of(alloc)),

@@ -26,6 +26,7 @@ use crate::project::{UpOptions, links, mounts};
 use crate::readiness::{self, Patience};
 use crate::ui::Ui;
 use crate::up::connect;
+use crate::up::warnings::KnownWarnings;
 use crate::{attach, follow, port_forward, spawn};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -167,6 +168,11 @@ async fn begin(
     deployment.choose_images(Pull { option: args.pull, keeps_by_default: true });
     let api = connect(ui, target.invocation, false).await?;
     deployment.require_state()?;
+    // `up` has shown the warnings of a deployed service.
+    if deployment.compose.as_ref().is_some_and(|it| !it.model.deployed().services.contains_key(&service.name))
+    {
+        KnownWarnings::of(target.invocation.shell(), &deployment).say_new(ui)?;
+    }
     target.confirm_identity(ui, false).await?;
     twin::confirm(ui, &api, &deployment, false).await?;
     // A run stores the secrets of its files.
