@@ -194,6 +194,8 @@ fn command(destination: &Destination, socket: Option<PathBuf>, options: &[&str])
 
 /// Wraps a script in braces, so that none of it runs if it is cut off.
 fn frame(script: &str, args: &[&str]) -> io::Result<String> {
+    // An editor on Windows may have saved an embedded script with CRLF.
+    let script = script.replace("\r\n", "\n");
     let args = shlex::try_join(args.iter().copied()).map_err(io::Error::other)?;
     Ok(format!(
         "{{\nprintf '\\n%s\\n' '{MARKER}'\nexport PATH=\"/usr/sbin:/usr/bin:/sbin:/bin:$PATH\" LC_ALL=C\nset -- {args}\n{script}\n}}"
@@ -283,6 +285,12 @@ mod tests {
         let output = run_here(&script, 0, Input::Text("rest")).await.unwrap();
         assert_eq!(output.stdout, format!("[{}]rest", args.join("][")));
         assert_eq!((output.succeeded, output.stderr.as_str()), (false, "no\n"));
+    }
+
+    #[tokio::test]
+    async fn script_with_crlf_runs() {
+        let script = frame("if true; then\r\necho one\r\nfi\r\n", &[]).unwrap();
+        assert_eq!(run_here(&script, 0, Input::Nothing).await.unwrap().stdout, "one\n");
     }
 
     #[tokio::test]
