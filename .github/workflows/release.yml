@@ -18,6 +18,9 @@ defaults:
     shell: bash
 
 jobs:
+  test:
+    uses: ./.github/workflows/test.yml
+
   linux:
     strategy:
       matrix:
@@ -40,7 +43,11 @@ jobs:
             echo "the tag $GITHUB_REF_NAME doesn't match $version" >&2
             exit 1
           fi
-      - uses: actions/upload-artifact@v4
+      - name: Send scripts and a package to a stand-in for ssh
+        run: |
+          rustc --edition 2024 --out-dir target tests/examples/check_client.rs
+          target/check_client target/release/mill
+      - uses: actions/upload-artifact@v6
         with:
           name: ${{ matrix.target }}
           path: target/release/mill
@@ -68,7 +75,11 @@ jobs:
           printf 'services: {web: {image: nginx, volumes: ["/srv:/srv"]}}' > compose.yaml
           target/release/mill compose --project-name check convert > converted.kdl
           grep 'mount "/srv"' converted.kdl
-      - uses: actions/upload-artifact@v4
+      - name: Send scripts and a package to a stand-in for ssh
+        run: |
+          rustc +1.95 --edition 2024 --out-dir target tests/examples/check_client.rs
+          target/check_client target/release/${{ matrix.program }}
+      - uses: actions/upload-artifact@v6
         with:
           name: ${{ matrix.target }}
           path: target/release/${{ matrix.program }}
@@ -82,30 +93,56 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - uses: actions/download-artifact@v5
+      - uses: actions/download-artifact@v7
         with:
           pattern: "*-*-*"
           path: binaries
       # The packages' version has the commit, and the checkout belongs to the runner's user.
       - run: git config --global --add safe.directory "$PWD"
       - run: cargo xtask dist --binaries binaries --url "$MILL_RELEASE_URL"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v6
         with:
           name: dist
           path: target/dist
           if-no-files-found: error
 
-  publish:
+  install:
     needs: pack
+    strategy:
+      matrix:
+        include:
+          - { architecture: amd64, runner: ubuntu-24.04 }
+          - { architecture: arm64, runner: ubuntu-24.04-arm }
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 15
+    steps:
+      - uses: actions/download-artifact@v7
+        with:
+          name: dist
+      - run: sudo apt-get update && sudo apt-get install --yes ./mill-linux-${{ matrix.architecture }}.deb
+      - name: Start a container
+        run: |
+          sudo mill init > /dev/null
+          sudo mill run busybox -- echo started | grep --line-regexp started
+      - if: failure()
+        run: sudo journalctl --unit mill --unit mill-plane --no-pager
+
+  publish:
+    needs: [test, install]
     runs-on: ubuntu-24.04
     permissions:
       contents: write
+      id-token: write
+      attestations: write
     env:
       GH_TOKEN: ${{ github.token }}
       GH_REPO: ${{ github.repository }}
     steps:
-      - uses: actions/download-artifact@v5
+      - uses: actions/download-artifact@v7
         with:
           name: dist
       - run: sha256sum --check SHA256SUMS
+      - uses: actions/attest-build-provenance@v3
+        with:
+          subject-checksums: SHA256SUMS
       - run: gh release create "$GITHUB_REF_NAME" --verify-tag --notes "CHANGELOG.md lists the changes and upgrade steps." ./*

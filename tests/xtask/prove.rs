@@ -143,11 +143,11 @@ fn scripts(house: &Workspace) -> Result<Outcome, CommandError> {
         say("skipped: the workflow needs actionlint, or micromamba to install it");
         return Ok(Outcome::passed());
     };
-    whole(
-        actionlint
-            .within(&house.top)
-            .args([".github/workflows/release.yml", "config-examples/github-actions/deploy.yml"]),
-    )
+    whole(actionlint.within(&house.top).args([
+        ".github/workflows/release.yml",
+        ".github/workflows/test.yml",
+        "config-examples/github-actions/deploy.yml",
+    ]))
 }
 
 /// Checks the dependencies against the RustSec database. An offline machine can't, and counts no check as passed.
