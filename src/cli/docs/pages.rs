@@ -65,7 +65,9 @@ impl Page {
 
 fn pages() -> Vec<Page> {
     let top = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    let mut pending = vec![top.join("README.md"), top.join("CHANGELOG.md"), top.join("docs")];
+    let mut pending = Vec::from(
+        ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md", "docs"].map(|name| top.join(name)),
+    );
     let mut pages = vec![];
     while let Some(path) = pending.pop() {
         if path.is_dir() {
@@ -115,7 +117,10 @@ fn index_links_to_every_page() {
     let pages = pages();
     let index = pages.iter().find(|page| page.path.ends_with("docs/README.md")).unwrap();
     let linked: BTreeSet<PathBuf> = index.links.iter().filter_map(|link| index.target(link)).collect();
-    for page in pages.iter().filter(|page| !page.path.ends_with("README.md")) {
+    for page in pages
+        .iter()
+        .filter(|page| page.path != index.path && page.path.starts_with(index.path.parent().unwrap()))
+    {
         assert!(linked.contains(&page.path), "docs/README.md lacks {}", page.path.display());
     }
 }
