@@ -36,7 +36,7 @@ impl UnknownCommand {
     }
 }
 
-const LIST: &str = "`mill --help` lists what there is";
+const LIST: &str = "`mill --help-all` lists all commands";
 
 /// Commands that later versions have.
 const LATER: [&str; 1] = ["project"];
