@@ -3,12 +3,14 @@
 use clap::{Args, Subcommand};
 
 use super::connection::ConnectionArgs;
+use super::drain::{self, RemoveArgs};
 use super::error::CliError;
 use super::invocation::Invocation;
 use super::label::{self, LabelArgs};
 use super::machines::add::{self, AddArgs};
 use super::machines::reboot::{self, RebootArgs};
 use super::machines::upgrade::{self, UpgradeArgs};
+use super::nodes::{self, NodesArgs};
 use super::ui::Ui;
 
 #[derive(Debug, Subcommand)]
@@ -18,7 +20,7 @@ pub(crate) enum MachineCommand {
     Upgrade(UpgradeArgs),
 }
 
-/// Add and label nodes
+/// Add, list, label and remove nodes
 #[derive(Debug, Args)]
 pub(crate) struct NodeGroupArgs {
     #[command(subcommand)]
@@ -30,6 +32,10 @@ enum NodeSubcommand {
     Add(AddArgs),
     #[command(alias = "labels")]
     Label(LabelArgs),
+    #[command(alias = "ls")]
+    List(NodesArgs),
+    #[command(alias = "rm")]
+    Remove(RemoveArgs),
 }
 
 impl MachineCommand {
@@ -37,6 +43,8 @@ impl MachineCommand {
         match self {
             Self::Node(NodeGroupArgs { command: NodeSubcommand::Add(args) }) => &args.reach,
             Self::Node(NodeGroupArgs { command: NodeSubcommand::Label(args) }) => &args.reach,
+            Self::Node(NodeGroupArgs { command: NodeSubcommand::List(args) }) => &args.reach,
+            Self::Node(NodeGroupArgs { command: NodeSubcommand::Remove(args) }) => &args.reach,
             Self::Reboot(args) => &args.reach,
             Self::Upgrade(args) => &args.reach,
         }
@@ -52,6 +60,8 @@ pub(crate) async fn run(
         MachineCommand::Node(group) => match &group.command {
             NodeSubcommand::Add(args) => add::run(ui, invocation, args).await,
             NodeSubcommand::Label(args) => label::run(ui, &invocation.api()?, args).await,
+            NodeSubcommand::List(_) => nodes::run(ui, invocation).await,
+            NodeSubcommand::Remove(args) => drain::remove(ui, &invocation.api()?, args).await,
         },
         MachineCommand::Reboot(args) => reboot::run(ui, invocation, args).await,
         MachineCommand::Upgrade(args) => upgrade::run(ui, invocation, args).await,

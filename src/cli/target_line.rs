@@ -9,7 +9,7 @@ use super::selection::CommandLine;
 use super::ui::Ui;
 
 /// Commands that change the cluster or a volume. Those that change a project call [`announce`] once they have found it.
-const CHANGING_COMMANDS: [&str; 36] = [
+const CHANGING_COMMANDS: [&str; 37] = [
     "actors restart",
     "backup store remove",
     "backup store set",
@@ -20,6 +20,7 @@ const CHANGING_COMMANDS: [&str; 36] = [
     "kill",
     "node add",
     "node label",
+    "node remove",
     "notify add",
     "notify remove",
     "provider remove",

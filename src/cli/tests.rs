@@ -423,7 +423,7 @@ fn words_that_are_not_ours_are_answered_with_ours() {
         ("pss", "there is no `mill pss`", "did you mean `mill ps`?"),
         ("frobnicate", "there is no `mill frobnicate`", "`mill --help-all` lists"),
         ("mill status", "there is no `mill mill`", "`mill --help-all` lists"),
-        ("node ls", "there is no `mill node ls`", "did you mean `mill nodes`?"),
+        ("node status", "there is no `mill node status`", "did you mean `mill nodes`?"),
         ("node drain node-1", "there is no `mill node drain`", "did you mean `mill drain NODE`?"),
         ("node upgrade node-1", "there is no `mill node upgrade`", "did you mean `mill upgrade NODE`?"),
     ] {

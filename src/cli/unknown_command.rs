@@ -42,7 +42,7 @@ const LIST: &str = "`mill --help-all` lists all commands";
 const LATER: [&str; 1] = ["project"];
 
 /// docker's, nomad's and kubectl's words, the longer ones first.
-const CALLED: [(&str, &str); 55] = [
+const CALLED: [(&str, &str); 53] = [
     ("job run", "mill deploy -f FILE"),
     ("job plan", "mill plan -f FILE"),
     ("job stop", "mill undeploy PROJECT"),
@@ -71,13 +71,11 @@ const CALLED: [(&str, &str); 55] = [
     ("service rollback", "mill rollback"),
     ("service logs", "mill logs SERVICE"),
     ("service", "mill services"),
-    ("node ls", "mill nodes"),
     ("node status", "mill nodes"),
     ("node inspect", "mill inspect NODE"),
     ("node drain", "mill drain NODE"),
     ("node upgrade", "mill upgrade NODE"),
     ("node reboot", "mill reboot NODE"),
-    ("node rm", "mill remove NODE"),
     ("swarm leave", "mill leave"),
     ("cordon", "mill drain NODE"),
     ("rollout undo", "mill rollback"),
@@ -197,7 +195,7 @@ mod tests {
             ("apply", Some(UnknownCommand::Called("mill deploy -f FILE"))),
             ("job run", Some(UnknownCommand::Called("mill deploy -f FILE"))),
             ("rollout undo", Some(UnknownCommand::Called("mill rollback"))),
-            ("node ls", Some(UnknownCommand::Called("mill nodes"))),
+            ("node status", Some(UnknownCommand::Called("mill nodes"))),
             ("node label", None),
             ("project", Some(UnknownCommand::Later)),
             ("system prune", Some(UnknownCommand::Needless(UNUSED))),

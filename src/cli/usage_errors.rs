@@ -95,7 +95,7 @@ pub(super) fn misread(wrong: &clap::Error, args: &[OsString]) -> Option<CliError
             .unwrap_or_else(|| unknown_command::slip_of(typed, &Cli::command()));
         return Some(word.answer(typed));
     }
-    // Below a command of ours: `mill node ls`, `mill node drain`.
+    // Below a command of ours: `mill node status`, `mill node drain`.
     let whole = || Some(unknown_command::look_up(&line)?.answer(&line.get(..2)?.join(" ")));
     let later = || {
         unknown_command::look_up(line.get(1..)?)

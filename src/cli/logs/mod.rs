@@ -6,7 +6,7 @@ mod stream;
 use std::time::{Duration, SystemTime};
 
 use clap::Args;
-use jiff::civil::DateTime;
+use jiff::civil::{Date, DateTime};
 use jiff::tz::TimeZone;
 use mill_api::Api;
 use mill_api::logs::{LogQuery, LogStream};
@@ -68,7 +68,7 @@ pub(super) struct LogOptions {
     #[arg(short = 'n', long, value_name = "N", alias = "tail", allow_negative_numbers = true, value_parser = parse_tail)]
     lines: Option<Tail>,
 
-    /// Show only logs newer than a duration (10m, 2h) or a time (2026-01-02, 2026-01-02T13:23:37Z)
+    /// Show only logs newer than a duration (10m, 2h) or a time (yesterday, 2026-01-02, 2026-01-02T13:23:37Z)
     #[arg(long, value_name = "TIME", value_parser = parse_moment)]
     since: Option<Moment>,
 
@@ -109,17 +109,26 @@ enum Moment {
 
 /// As for Docker, a time without an offset is local, and a number counts seconds since 1970.
 fn parse_moment(text: &str) -> Result<Moment, String> {
-    if let Ok(age) = humantime::parse_duration(text) {
+    if let Ok(age) = humantime::parse_duration(text.strip_suffix(" ago").unwrap_or(text)) {
         return Ok(Moment::Ago(age));
     }
     let unix = || jiff::Timestamp::from_second(text.split('.').next()?.parse().ok()?).ok();
     let local = || {
-        let time = text.parse::<DateTime>().ok()?;
+        let time = local_time(text, TimeZone::system().to_datetime(jiff::Timestamp::now()).date())?;
         TimeZone::system().to_timestamp(time).ok()
     };
     let time = text.parse().ok().or_else(unix).or_else(local);
     let time = time.ok_or("expected a duration such as 10m, or a time such as 2026-01-02T13:23:37Z")?;
     Ok(Moment::At(Timestamp(time.as_millisecond().try_into().unwrap_or_default())))
+}
+
+/// As for journalctl, `today` and `yesterday` mean the beginning of that day.
+fn local_time(text: &str, today: Date) -> Option<DateTime> {
+    match text {
+        "today" => Some(today.into()),
+        "yesterday" => today.yesterday().ok().map(DateTime::from),
+        _ => text.parse().ok(),
+    }
 }
 
 impl Moment {
@@ -233,12 +242,24 @@ mod tests {
     #[test]
     fn since_takes_a_duration_or_a_time() {
         let now = humantime::parse_rfc3339("2026-01-02T13:00:00Z").unwrap();
-        for (text, seconds) in
-            [("10m", 600), ("2026-01-02T13:30:00+01:00", 1800), ("1767358740.5", 60), ("1767358800", 0)]
-        {
+        for (text, seconds) in [
+            ("10m", 600),
+            ("2 hours ago", 7200),
+            ("2026-01-02T13:30:00+01:00", 1800),
+            ("1767358740.5", 60),
+            ("1767358800", 0),
+        ] {
             let time = parse_moment(text).unwrap().time(now);
             assert_eq!(Timestamp::from(now).since(time).as_secs(), seconds, "{text}");
         }
+    }
+
+    #[test]
+    fn yesterday_begins_at_midnight() {
+        assert_eq!(
+            local_time("yesterday", jiff::civil::date(2026, 3, 1)).unwrap().to_string(),
+            "2026-02-28T00:00:00"
+        );
     }
 
     #[test]

@@ -11,7 +11,7 @@ pub(super) fn of(path: &[&str]) -> &'static [Example] {
     all.find(|(command, _)| *command == path).map_or(&[], |(_, examples)| examples)
 }
 
-const EXAMPLES: [(&str, &[Example]); 139] = [
+const EXAMPLES: [(&str, &[Example]); 141] = [
     (
         "",
         &[
@@ -182,6 +182,8 @@ const EXAMPLES: [(&str, &[Example]); 139] = [
     ("backup schedule", &[("mill backup schedule nightly --keep 30", "Keep a month of nightly backups.")]),
     ("recover", &[("mill recover", "Restore quorum on the only surviving node.")]),
     ("node", &[("mill node label node-2 zone=b", "Set a label for use in `place` constraints.")]),
+    ("node list", &[("mill node list", "The same as `mill nodes`.")]),
+    ("node remove", &[("mill node remove node-3", "The same as `mill remove node-3`.")]),
     (
         "node label",
         &[
