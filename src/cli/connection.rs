@@ -270,15 +270,18 @@ fn of_context(
     let path = contexts::path(env)?;
     let contexts = Contexts::load(&path)?;
     let Some(name) = name.or(contexts.current.as_ref()) else {
+        const GET_A_CLUSTER: &str = "set up a server with `mill init USER@HOST`, or connect to a cluster with `mill login https://HOST:4400`";
         let error = CliError::new(Exit::Unreachable, "no cluster is configured");
         if !CAN_BE_NODE {
             return Err(error
                 .because(format!("there is no context in {}", path.display()))
-                .hint("connect to a cluster with `mill login https://HOST:4400`"));
+                .hint(GET_A_CLUSTER));
         }
         return Err(error
             .because(format!("there is no daemon socket at {SOCKET} and no context in {}", path.display()))
-            .hint("start a local cluster with `mill dev`, or connect to a remote one with `mill login https://HOST:4400`"));
+            .hint(format!(
+                "{GET_A_CLUSTER}. To run Mill on this machine, use `systemctl start mill` or `mill dev`"
+            )));
     };
     let Some(context) = contexts.contexts.get(name) else {
         let known: Vec<&str> = contexts.contexts.keys().map(String::as_str).collect();
@@ -426,6 +429,7 @@ mod tests {
         for (world, reach, exit, hint) in [
             (World::new(true, false), none(), Exit::Unreachable, "mill dev"),
             (World::new(false, false), none(), Exit::Unreachable, "mill login"),
+            (World::new(false, false), none(), Exit::Unreachable, "mill init USER@HOST"),
             (World::new(false, true), none(), Exit::Unreachable, "sudo"),
             (
                 World::new(true, true).logged_in(),

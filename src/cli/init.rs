@@ -24,6 +24,8 @@ use super::{provider, unseal};
 
 const SET_UP_MACHINES: &str = "name machines to set up over SSH, as in `mill init root@203.0.113.1`, or start a daemon here: `systemctl start mill`, or `mill daemon &`";
 
+const NEXT_STEP: &str = "next, run `mill up` in the directory of your Compose file";
+
 /// Create a cluster on machines over SSH, or on this machine
 ///
 /// With machines as arguments, the command logs in with your `ssh` and its configuration, as root or with sudo. It checks
@@ -102,7 +104,8 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &InitArg
         let context = args.reach.context.as_deref();
         let cluster = NewCluster { hosts: &args.hosts, request: &request, setup: &args.setup, context };
         let api = machines::init::run(ui, &cluster).await?;
-        return set_provider(ui, &api, account).await;
+        set_provider(ui, &api, account).await?;
+        return ui.say(NEXT_STEP);
     }
     if args.setup.is_given() {
         return Err(CliError::usage("`--from`, `--yes` and `--no-firewall` apply to machines over SSH")
@@ -118,7 +121,8 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &InitArg
     warn_of_shares(ui, seal)?;
     warn_of(ui, advertise)?;
     keep_token(ui, &path, &answer)?;
-    set_provider(ui, &api, account).await
+    set_provider(ui, &api, account).await?;
+    ui.say(NEXT_STEP)
 }
 
 pub(super) fn warn_of_shares(ui: &mut Ui<'_>, seal: Option<ShareScheme>) -> Result<(), CliError> {

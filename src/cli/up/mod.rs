@@ -16,7 +16,6 @@ use self::warnings::KnownWarnings;
 use super::config_file::{Deployment, FileArgs};
 use super::connection::{ConnectionArgs, ConnectionTarget};
 use super::error::CliError;
-use super::exit::Exit;
 use super::invocation::Invocation;
 use super::logs::{self, LogsArgs};
 use super::project::UpOptions;
@@ -128,14 +127,7 @@ fn heading(deployment: &Deployment) -> String {
 
 /// Connects to the cluster, and makes one if this machine's daemon has none.
 pub(super) async fn connect(ui: &mut Ui<'_>, invocation: &Invocation, yes: bool) -> Result<Api, CliError> {
-    let no_cluster = |error: CliError| match error.exit {
-        Exit::Unreachable => error.hint(
-            "start a daemon with `systemctl start mill` or `mill dev &`, or connect to a remote cluster \
-         with `mill login https://HOST:4400`",
-        ),
-        _ => error,
-    };
-    let api = invocation.api().map_err(no_cluster)?;
+    let api = invocation.api()?;
     let is_local = matches!(invocation.connection().way()?, ConnectionTarget::Socket(_));
     if is_local && api.daemon().await.map_err(init::unanswered)?.state == DaemonState::Idle {
         ui.confirm("This machine belongs to no cluster. Create a single-node cluster?", yes).map_err(
