@@ -2,7 +2,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
-use mill_model::{Advice, AllocId, DeployId, ImageRef, SpecHash, Timestamp, Workload};
+use mill_model::{Advice, AllocId, Commit, DeployId, ImageRef, SpecHash, Timestamp, Workload};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -53,6 +53,12 @@ pub struct Service {
     /// Hosts and paths at which it is reached from outside.
     #[serde(default)]
     pub routes: Vec<String>,
+    /// Its routes and published ports, as URLs where they speak HTTP. A port has the address of one node.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub urls: Vec<String>,
+    /// The commit of its project's current deploy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commit: Option<Box<Commit>>,
     /// The address at which containers reach one of them: `${service.NAME.address}`.
     #[serde(default)]
     pub address: Option<Ipv4Addr>,

@@ -125,6 +125,8 @@ pub(crate) fn services() -> Vec<Service> {
         restarts: 0,
         endpoints: vec![],
         routes: vec![],
+        urls: vec![],
+        commit: None,
         address: Some([10, 98, 0, u8::try_from(name.len()).unwrap()].into()),
         used: None,
         deploy: DeployId(14),
@@ -151,6 +153,13 @@ pub(crate) fn services() -> Vec<Service> {
             restarts: 4,
             endpoints: vec![endpoint(20_001), endpoint(20_002)],
             routes: vec!["shop.example.com/".to_owned()],
+            urls: vec!["https://shop.example.com".to_owned()],
+            commit: Some(Box::new(mill_model::Commit {
+                id: "3f9c2ab1".to_owned(),
+                message: "Add a cart".to_owned(),
+                author: String::new(),
+                is_dirty: false,
+            })),
             problem: Some("1 of 3 replicas waits after exited with code 1".into()),
             ..service("web", "registry.example.com/web:v1", ServiceState::Degraded, 3, 2)
         },

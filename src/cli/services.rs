@@ -66,10 +66,6 @@ pub(crate) fn render(services: &[Service], terminal: &Terminal) -> String {
     ])
     .spare(&["DEPLOY", "ADDRESS", "CPU", "MEMORY", "AGE", "RESTARTS"]);
     for service in services {
-        let replicas = match service.kind {
-            WorkloadKind::Service => format!("{} of {}", service.healthy, service.wanted),
-            WorkloadKind::Task => "task".to_owned(),
-        };
         let endpoints = service.endpoints.iter().map(|at| format!("{} → {}", at.port, at.address));
         let routes = service.routes.iter().map(|route| route.trim_end_matches('/').to_owned());
         let reached: Vec<String> = routes.chain(endpoints).collect();
@@ -77,7 +73,7 @@ pub(crate) fn render(services: &[Service], terminal: &Terminal) -> String {
             .row()
             .cell(service.workload.to_string())
             .painted(colour(service.state), service.state.as_str())
-            .cell(replicas)
+            .cell(replicas(service))
             .cell(service.restarts.to_string())
             .cell(service.used.map(|used| cores(used.cpu)).unwrap_or_default())
             .cell(service.used.map(|used| memory(used.memory)).unwrap_or_default())
@@ -87,7 +83,53 @@ pub(crate) fn render(services: &[Service], terminal: &Terminal) -> String {
             .cell(age(service.deployed_at, terminal.now))
             .cell(reached.join(", "));
     }
-    let mut text = table.render(terminal);
+    table.render(terminal) + &problems(services, terminal)
+}
+
+/// The shorter table of `mill status` on a terminal.
+pub(crate) fn render_summary(services: &[Service], terminal: &Terminal) -> String {
+    let mut table = Table::new([
+        ("SERVICE", Align::Left),
+        ("STATE", Align::Left),
+        ("HEALTHY", Align::Right),
+        ("RESTARTS", Align::Right),
+        ("MEMORY", Align::Right),
+        ("COMMIT", Align::Left),
+        ("DEPLOYED", Align::Left),
+        ("URL", Align::Left),
+    ])
+    .spare(&["MEMORY", "RESTARTS", "DEPLOYED"]);
+    for service in services {
+        // Nodes before Mill 0.3 send no URLs.
+        let urls = if service.urls.is_empty() { &service.routes } else { &service.urls };
+        let url = match urls.as_slice() {
+            [] => String::new(),
+            [only] => only.clone(),
+            [first, others @ ..] => format!("{first} +{}", others.len()),
+        };
+        table
+            .row()
+            .cell(service.workload.to_string())
+            .painted(colour(service.state), service.state.as_str())
+            .cell(replicas(service))
+            .cell(service.restarts.to_string())
+            .cell(service.used.map(|used| memory(used.memory)).unwrap_or_default())
+            .cell(service.commit.as_ref().map(ToString::to_string).unwrap_or_default())
+            .cell(age(service.deployed_at, terminal.now))
+            .cell(url);
+    }
+    table.render(terminal) + &problems(services, terminal)
+}
+
+fn replicas(service: &Service) -> String {
+    match service.kind {
+        WorkloadKind::Service => format!("{} of {}", service.healthy, service.wanted),
+        WorkloadKind::Task => "task".to_owned(),
+    }
+}
+
+fn problems(services: &[Service], terminal: &Terminal) -> String {
+    let mut text = String::new();
     for service in services {
         if let Some(problem) = &service.problem {
             let name = service.workload.to_string();

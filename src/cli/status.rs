@@ -15,7 +15,12 @@ use super::{nodes, services};
 
 const SMALL_TERMINAL_ROWS: usize = 24;
 
+/// The tables leave out columns to stay within this width, which can be read at a glance.
+const TABLE_COLUMNS: usize = 100;
+
 /// Show a cluster overview: nodes, services, running operations and problems
+///
+/// On a terminal, the tables are shortened. `mill nodes` and `mill services` have all columns.
 #[derive(Debug, Args)]
 pub(crate) struct StatusArgs {
     #[command(flatten)]
@@ -45,11 +50,15 @@ fn render(status: &Status, terminal: &Terminal) -> String {
             format!("deploy {project} #{id} {state}, begun {since}; `mill deploy --attach {id}` follows it");
         let _ = writeln!(text, "{}", terminal.paint(Colour::Cyan, &line));
     }
+    let narrow =
+        Terminal { width: terminal.width.map(|columns| columns.min(TABLE_COLUMNS)), ..terminal.clone() };
     let services = match status.services.is_empty() {
-        true => "no services yet: deploy a project with `mill up` or `mill deploy -f FILE`\n".to_owned(),
+        true => "no services yet: deploy a project with `mill up`\n".to_owned(),
+        false if terminal.width.is_some() => services::render_summary(&status.services, &narrow),
+        // Scripts read these columns.
         false => services::render(&status.services, terminal),
     };
-    let tables = format!("{}\n{services}", nodes::render(&status.nodes, terminal));
+    let tables = format!("{}\n{services}", nodes::render(&status.nodes, &narrow));
     let page = format!("{text}\n{tables}");
     let rows = |columns: usize| {
         page.lines().map(|line| printable(line).chars().count().div_ceil(columns).max(1)).sum::<usize>()
@@ -98,7 +107,7 @@ mod tests {
     fn a_page_of_everything() {
         let status = fixtures::status();
         golden::check("status", &render(&status, &fixtures::terminal()));
-        let coloured = Terminal { colour: true, width: Some(80), ..fixtures::terminal() };
+        let coloured = Terminal { colour: true, width: Some(200), ..fixtures::terminal() };
         golden::check("status_on_a_terminal", &render(&status, &coloured));
     }
 

@@ -7,7 +7,7 @@ use mill_api::projects::{HistoryEntry, Project, ProjectDeploy};
 use mill_fsm::{Cluster, DeployRecord, Outcome};
 use mill_model::external_address::external_addresses;
 use mill_model::node::public_address;
-use mill_model::{Commit, ImageRef, ProjectSpec, WorkloadName};
+use mill_model::{Commit, ImageRef, ProjectSpec, ServiceSpec, WorkloadName};
 
 use super::{count, deploys, millis};
 
@@ -18,17 +18,8 @@ pub fn projects(cluster: &Cluster) -> Vec<Project> {
 
 pub fn project(cluster: &Cluster, project: &mill_fsm::Project) -> Project {
     let current = current(project);
-    let node = cluster
-        .nodes
-        .values()
-        .next()
-        .map_or(Ipv4Addr::LOCALHOST.into(), |node| public_address(&node.labels, node.facts.advertise));
     Project {
-        addresses: project
-            .services
-            .values()
-            .flat_map(|service| external_addresses(&service.spec, |_| node))
-            .collect(),
+        addresses: project.services.values().flat_map(|service| urls(cluster, &service.spec)).collect(),
         commit: current.and_then(|past| commit(cluster, past)),
         name: project.name.clone(),
         services: count(project.services.len()),
@@ -116,4 +107,14 @@ fn images(target: &ProjectSpec) -> std::collections::BTreeMap<WorkloadName, Imag
     let services = target.services.iter().map(|spec| (&spec.name, &spec.container));
     let tasks = target.tasks.iter().map(|spec| (&spec.name, &spec.container));
     services.chain(tasks).map(|(name, container)| (name.clone(), container.image.clone())).collect()
+}
+
+/// Lists a service's routes and published ports.
+pub(crate) fn urls(cluster: &Cluster, service: &ServiceSpec) -> Vec<String> {
+    let node = cluster
+        .nodes
+        .values()
+        .next()
+        .map_or(Ipv4Addr::LOCALHOST.into(), |node| public_address(&node.labels, node.facts.advertise));
+    external_addresses(service, |_| node)
 }

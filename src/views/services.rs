@@ -10,7 +10,7 @@ use mill_fsm::{Alloc, Change, Cluster, Runnable, Spawn, Step, StepState, Target,
 use mill_model::{DeployId, Phase, ProjectSpec, Timestamp, Workload};
 
 use super::readiness::{self, counts_as_healthy, has_succeeded};
-use super::{View, allocs, count, total, why, workloads};
+use super::{View, allocs, count, projects, total, why, workloads};
 
 /// All services and tasks, by project and name. One that no config has any more is listed until it has ended.
 pub fn services(view: &View<'_>) -> Vec<Service> {
@@ -87,6 +87,12 @@ fn without_problem(view: &View<'_>, workload: &Workload) -> Option<Service> {
         restarts: live.iter().map(|alloc| alloc.status.incarnation.0.saturating_sub(1)).sum(),
         endpoints: endpoints(cluster, &healthy),
         routes: routes(shown.runnable),
+        urls: deployed.map(|service| projects::urls(cluster, &service.spec)).unwrap_or_default(),
+        commit: cluster
+            .projects
+            .get(&workload.project)
+            .and_then(|it| projects::commit(cluster, projects::current(it)?))
+            .map(Box::new),
         address: cluster.addresses.get(workload).copied(),
         used: total(live.iter().map(|alloc| view.used(alloc))),
         deploy,
