@@ -42,7 +42,7 @@ use mill_api::plan::NodeRefusal;
 use mill_api::pulling::Pulling;
 use mill_control::leader::{DownNodes, ahead};
 use mill_control::prefetch::{PrefetchReport, PrefetchState, PrefetchStatus};
-use mill_fsm::{Cluster, Deploy, Halt};
+use mill_fsm::{Cluster, Deploy, EventKind, Halt};
 use mill_model::outage::Outages;
 use mill_model::{
     AllocId, ClockJump, ContainerName, Leadership, NodeId, NodeName, Phase, Timestamp, Timings, Workload,
@@ -159,13 +159,21 @@ impl View<'_> {
     }
 }
 
+/// A removed node has the name in the event of its removal, which outlives all earlier events.
 pub fn node_name(cluster: &Cluster, id: NodeId) -> NodeName {
     let known = cluster.nodes.get(&id).map(|node| node.facts.name.clone());
-    let numbered = || NodeName::new(format!("node-{id}")).ok();
-    known.or_else(numbered).unwrap_or_else(unnamed)
+    let removed = || {
+        cluster.events.iter().rev().find_map(|event| match &event.kind {
+            EventKind::NodeRemoved { node, name } if *node == id => Some(name.clone()),
+            _ => None,
+        })
+    };
+    // `node-N` could be the name of another node.
+    let numbered = || NodeName::new(format!("unknown-node-{id}")).ok();
+    known.or_else(removed).or_else(numbered).unwrap_or_else(unnamed)
 }
 
-/// `node-N` is a name for every number, so this is never called; the compiler can't know.
+/// `unknown-node-N` is a name for every number, so this is never called; the compiler can't know.
 #[expect(clippy::expect_used, reason = "`node` is a name")]
 fn unnamed() -> NodeName {
     NodeName::new("node").expect("it is a DNS label")

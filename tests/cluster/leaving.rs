@@ -97,6 +97,8 @@ async fn a_node_is_emptied_removed_and_joins_again_as_a_new_one() {
         let was = is_nobody(&town.machines[leaves]).await;
         assert!(was.starts_with(&format!("it was {node} of cluster")), "{was}");
         assert_eq!(town.machines[by].cluster().nodes.len(), 2, "{round}");
+        let events = serde_json::to_string(&api.events(None).await.unwrap()).unwrap();
+        assert!(!events.contains("unknown-node"), "{events}");
         town.join(leaves, by).await.unwrap();
         town.agrees().await;
         town.settles().await;

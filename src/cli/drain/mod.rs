@@ -10,8 +10,10 @@ use mill_api::client::ClientError;
 use mill_api::daemon::DaemonState;
 use mill_api::nodes::{Node, NodeKnowledge, RemoveQuery, RemovedNode};
 use mill_api::plan::NodeRefusal;
+use mill_api::routes::HostRoute;
 use mill_api::volumes::Volume;
 use mill_api::{Api, Code};
+use mill_model::route::ANY_HOST;
 use mill_model::{NodeName, Workload};
 use tokio::time::{Instant, sleep};
 
@@ -135,8 +137,9 @@ pub(crate) async fn resume(ui: &mut Ui<'_>, api: &Api, args: &ResumeArgs) -> Res
 
 pub(crate) async fn remove(ui: &mut Ui<'_>, api: &Api, args: &RemoveArgs) -> Result<(), CliError> {
     confirm_volume_loss(ui, &api.volumes().await?, &args.node, args.yes)?;
+    let routes = api.routes().await?;
     let node = api.remove_node(&args.node, RemoveQuery { force: args.force }).await?;
-    tell_removed(ui, &node, "is removed from the cluster")
+    tell_removed(ui, &node, &routes, "is removed from the cluster")
 }
 
 pub(crate) async fn leave(ui: &mut Ui<'_>, api: &Api, args: &LeaveArgs) -> Result<(), CliError> {
@@ -157,12 +160,13 @@ pub(crate) async fn leave(ui: &mut Ui<'_>, api: &Api, args: &LeaveArgs) -> Resul
         )),
         ..error
     })?;
+    let routes = api.routes().await?;
     let node = api.remove_node(&name, RemoveQuery { force: true }).await?;
     // The daemon ends what is left and starts anew, so it doesn't answer for a moment.
     while !matches!(api.daemon().await, Ok(daemon) if daemon.state == DaemonState::Idle) {
         sleep(LOOK_EVERY).await;
     }
-    tell_removed(ui, &node, "has left the cluster")
+    tell_removed(ui, &node, &routes, "has left the cluster")
 }
 
 /// Names the volumes that the cluster loses with a node. Asks only on a terminal, so that scripts need no flag.
@@ -208,11 +212,19 @@ fn tell(ui: &mut Ui<'_>, node: &Node, what: &str) -> Result<(), CliError> {
     }
 }
 
-fn tell_removed(ui: &mut Ui<'_>, removed: &RemovedNode, what: &str) -> Result<(), CliError> {
+fn tell_removed(
+    ui: &mut Ui<'_>,
+    removed: &RemovedNode,
+    routes: &[HostRoute],
+    what: &str,
+) -> Result<(), CliError> {
     if ui.json {
         return ui.answer(removed, |_, _| String::new());
     }
     ui.say(&format!("{} {what}", removed.node.name))?;
+    if let Some(route) = routes.iter().find(|route| route.host != ANY_HOST) {
+        ui.say(&format!("if the DNS records of {} or your other domains, or a load balancer, still point at {}, remove that address: requests to it now fail", route.host, removed.node.public_address()))?;
+    }
     removed.knows.as_ref().map_or(Ok(()), |knows| ui.say(&describe(knows)))
 }
 
