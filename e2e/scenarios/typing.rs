@@ -102,11 +102,12 @@ fn top(world: &World) -> Result<(), Failed> {
         let mut child = terminal.run(&command)?;
         terminal.shows("MEM%")?;
         terminal.type_keys("m")?;
-        terminal.shows("by memory")?;
+        // Only the cells that change are drawn.
+        terminal.shows("memory")?;
         terminal.type_keys(keys)?;
         let ended = child.wait().or_fail("waiting for mill top")?;
         expect(ended.success(), "it ends when it is told to", ended)?;
-        terminal.shows("\x1b[?7h\x1b[?25h\x1b[?1049l")?;
+        terminal.shows("\x1b[?25h\x1b[?1049l")?;
         expect(terminal.settings()? == before, "the terminal is as it was", terminal.shown())?;
     }
     Ok(())

@@ -74,6 +74,7 @@ mod routes;
 mod run;
 mod run_target;
 mod scale;
+mod screen;
 mod secret;
 mod secret_input;
 mod selection;

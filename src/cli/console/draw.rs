@@ -173,7 +173,7 @@ fn spans(cells: &[(char, Style)]) -> impl Iterator<Item = Span<'static>> {
     cells.chunk_by(|one, next| one.1 == next.1).filter_map(span)
 }
 
-fn line(text: &str) -> Line<'static> {
+pub(crate) fn line(text: &str) -> Line<'static> {
     spans(&cells(text)).collect()
 }
 

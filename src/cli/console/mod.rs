@@ -16,19 +16,19 @@ mod tests;
 use std::io::{self, IsTerminal as _};
 
 use clap::{Args, ValueEnum};
+pub(super) use draw::line;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use mill_api::Api;
 use mill_model::{NodeName, Timings};
 pub(super) use pages::View;
 use ratatui::DefaultTerminal;
-use ratatui::crossterm::event::{self, Event};
+use ratatui::crossterm::event::Event;
 use state::{Console, Effect};
-use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
 use super::connection::ConnectionArgs;
 use super::error::CliError;
-use super::top::screen::told_to_end;
+use super::screen::{read_events, take_over, told_to_end};
 use super::ui::{Terminal, Ui};
 
 /// Open the interactive terminal dashboard
@@ -84,13 +84,7 @@ pub(super) async fn show(ui: &mut Ui<'_>, api: &Api, view: View) -> Result<(), C
     // A wrong address or token is an error of the command, and no empty screen.
     let caller = api.whoami().await?;
     let console = Console::new(format!("{} as {}", caller.node, caller.role), view);
-    let result = match ratatui::try_init() {
-        Ok(mut screen) => Box::pin(interact(&mut screen, api, console, ui.data_terminal.colour)).await,
-        Err(error) => Err(error),
-    };
-    // A terminal that is gone needs nothing put back.
-    drop(ratatui::try_restore());
-    Ok(result?)
+    Ok(take_over(async |screen| interact(screen, api, console, ui.data_terminal.colour).await).await?)
 }
 
 async fn interact(
@@ -140,12 +134,4 @@ async fn interact(
             Effect::Quit => return Ok(()),
         }
     }
-}
-
-/// Reads keys on a thread, since a read of a terminal can't be called off. The thread ends with the process.
-fn read_events() -> mpsc::Receiver<Event> {
-    // A slow frame makes the thread wait.
-    let (sender, events) = mpsc::channel(16);
-    std::thread::spawn(move || while event::read().is_ok_and(|event| sender.blocking_send(event).is_ok()) {});
-    events
 }

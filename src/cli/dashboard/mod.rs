@@ -26,7 +26,7 @@ use self::proxy::Proxy;
 use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::exit::Exit;
-use super::top::screen::told_to_end;
+use super::screen::told_to_end;
 use super::ui::Ui;
 
 /// Connections that are served at once. A browser opens six, and more wait in the kernel's queue.

@@ -1,27 +1,31 @@
 //! `mill top`
 //!
 //! Two looks at counters make rates ([`rates`]); those make a page ([`page`]), which is printed, or drawn again and again
-//! on a terminal that is put back as it was ([`screen`]).
+//! on a terminal.
 
 mod page;
 mod rates;
-pub(super) mod screen;
 
+use std::io;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use mill_api::Api;
 use mill_api::top::Top;
 use mill_model::ProjectName;
+use ratatui::DefaultTerminal;
+use ratatui::crossterm::event::{Event, KeyCode, KeyEvent, KeyModifiers};
+use ratatui::text::Text;
 use tokio::time::Instant;
 
 use super::connection::ConnectionArgs;
+use super::console::line;
 use super::error::CliError;
 use super::invocation::Invocation;
-use super::ui::Ui;
+use super::screen::{read_events, take_over, told_to_end};
+use super::ui::{Terminal, Ui};
 use page::View;
 use rates::{PreviousSample, Sample};
-use screen::{Key, Screen};
 
 /// Show live resource usage of nodes and allocs
 ///
@@ -103,7 +107,8 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &TopArgs
         let sample = once(api, args).await?;
         return ui.answer(&sample, page::whole);
     }
-    live(ui, api, args).await
+    let state = State::new(args, &api.top().await?);
+    Ok(take_over(async |screen| live(screen, api, state, &ui.data_terminal).await).await?)
 }
 
 /// The mean between two looks.
@@ -123,32 +128,44 @@ async fn once(api: &Api, args: &TopArgs) -> Result<Sample, CliError> {
 }
 
 /// Measures and draws until the user quits.
-async fn live(ui: &mut Ui<'_>, api: &Api, args: &TopArgs) -> Result<(), CliError> {
-    let first = api.top().await?;
-    let terminal = ui.data_terminal.clone();
-    let mut state = State::new(args, &first);
-    let mut screen = Screen::enter()?;
-    let mut ends = std::pin::pin!(screen::told_to_end());
-    let mut due = Instant::now() + Duration::from_millis(500).min(args.every);
+async fn live(
+    screen: &mut DefaultTerminal,
+    api: &Api,
+    mut state: State<'_>,
+    terminal: &Terminal,
+) -> io::Result<()> {
+    let mut events = read_events();
+    let mut ends = std::pin::pin!(told_to_end());
+    let mut due = Instant::now() + Duration::from_millis(500).min(state.args.every);
     loop {
-        screen.draw(&page::screen(&state.view, &state.sample, screen.size(), &terminal))?;
+        let size = screen.size()?;
+        let lines = page::screen(&state.view, &state.sample, size, terminal);
+        let text: Text<'_> = lines.iter().map(|text| line(text)).collect();
+        screen.draw(|frame| frame.render_widget(text, frame.area()))?;
         let look = async {
             tokio::time::sleep_until(due).await;
             api.top().await
         };
         tokio::select! {
             looked = look => {
-                due = Instant::now() + args.every;
+                due = Instant::now() + state.args.every;
                 state.looked(looked.map_err(CliError::from));
             }
-            key = screen.key() => match key {
-                Key::Quit => break,
-                key => state.pressed(key, screen.size().rows),
+            event = events.recv() => match event {
+                Some(Event::Key(key)) if quits(key) => return Ok(()),
+                Some(Event::Key(key)) if !key.is_release() => state.pressed(key.code, size.height.into()),
+                Some(_) => {}
+                None => return Ok(()),
             },
-            () = &mut ends => break,
+            () = &mut ends => return Ok(()),
         }
     }
-    Ok(())
+}
+
+fn quits(key: KeyEvent) -> bool {
+    // Ctrl-\ arrives as Ctrl-4.
+    matches!(key.code, KeyCode::Esc | KeyCode::Char('q' | 'Q'))
+        || key.modifiers == KeyModifiers::CONTROL && matches!(key.code, KeyCode::Char('c' | 'd' | '4'))
 }
 
 /// State of the screen.
@@ -183,21 +200,28 @@ impl<'a> State<'a> {
         }
     }
 
-    fn pressed(&mut self, key: Key, rows: usize) {
+    fn pressed(&mut self, key: KeyCode, rows: usize) {
         let last = self.sample.allocs.len().saturating_sub(1);
         let page = rows.saturating_sub(8).max(1);
         match key {
-            Key::Sort(sort) => {
-                self.view.sort = sort;
-                self.view.first = 0;
-                rates::sort(&mut self.sample.allocs, sort);
-            }
-            Key::Up => self.view.first = self.view.first.saturating_sub(1),
-            Key::Down => self.view.first = (self.view.first + 1).min(last),
-            Key::PageUp => self.view.first = self.view.first.saturating_sub(page),
-            Key::PageDown => self.view.first = (self.view.first + page).min(last),
-            Key::Quit | Key::Other => {}
+            KeyCode::Char('c' | 'C' | 'P') => self.sort(Sort::Cpu),
+            KeyCode::Char('m' | 'M') => self.sort(Sort::Memory),
+            KeyCode::Char('d' | 'D') => self.sort(Sort::Disk),
+            KeyCode::Char('t' | 'T') => self.sort(Sort::Traffic),
+            KeyCode::Char('n' | 'N') => self.sort(Sort::Name),
+            KeyCode::Char('r' | 'R') => self.sort(Sort::Restarts),
+            KeyCode::Up | KeyCode::Char('k') => self.view.first = self.view.first.saturating_sub(1),
+            KeyCode::Down | KeyCode::Char('j') => self.view.first = (self.view.first + 1).min(last),
+            KeyCode::PageUp | KeyCode::Char('b') => self.view.first = self.view.first.saturating_sub(page),
+            KeyCode::PageDown | KeyCode::Char(' ') => self.view.first = (self.view.first + page).min(last),
+            _ => {}
         }
+    }
+
+    fn sort(&mut self, sort: Sort) {
+        self.view.sort = sort;
+        self.view.first = 0;
+        rates::sort(&mut self.sample.allocs, sort);
     }
 }
 
@@ -215,11 +239,11 @@ mod tests {
         golden::check("top", &page::whole(&sample, &fixtures::terminal()));
         let mut view = View::new(Sort::Cpu);
         let terminal = Terminal { width: Some(80), ..fixtures::terminal() };
-        let size = screen::Size { columns: 80, rows: 24 };
+        let size = ratatui::layout::Size::new(80, 24);
         golden::check("top_on_a_terminal", &page::screen(&view, &sample, size, &terminal).join("\n"));
         view.trouble = Some("no daemon answers at /run/mill/mill.sock".into());
         let narrow = Terminal { width: Some(40), colour: true, ..fixtures::terminal() };
-        let size = screen::Size { columns: 40, rows: 10 };
+        let size = ratatui::layout::Size::new(40, 10);
         let lines = page::screen(&view, &sample, size, &narrow);
         assert_eq!(lines.len(), 10, "{lines:#?}");
         golden::check("top_narrow", &lines.join("\n"));
@@ -246,14 +270,14 @@ mod tests {
             (Sort::Restarts, "web-9x9x"),
             (Sort::Name, "db-2b2b"),
         ] {
-            state.pressed(Key::Sort(sort), 24);
+            state.pressed(KeyCode::Char(sort.as_str().chars().next().unwrap()), 24);
             assert_eq!(firsts(&state), id, "{}", sort.as_str());
         }
         for _ in 0..9 {
-            state.pressed(Key::Down, 24);
+            state.pressed(KeyCode::Down, 24);
         }
         assert_eq!(state.view.first, 2);
-        state.pressed(Key::PageUp, 24);
+        state.pressed(KeyCode::PageUp, 24);
         assert_eq!(state.view.first, 0);
         state.looked(Err(CliError::usage("gone")));
         assert_eq!((state.view.trouble.as_deref(), firsts(&state).as_str()), (Some("gone"), "db-2b2b"));

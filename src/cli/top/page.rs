@@ -2,10 +2,10 @@
 
 use mill_api::nodes::NodeState;
 use mill_model::{Bytes, Millicores};
+use ratatui::layout::Size;
 
 use super::Sort;
 use super::rates::{AllocRow, NodeRow, Sample, percent};
-use super::screen::Size;
 use crate::allocs;
 use crate::ui::{Align, Colour, Table, Terminal, cores, count, memory};
 
@@ -41,7 +41,8 @@ pub(super) fn whole(sample: &Sample, terminal: &Terminal) -> String {
 
 /// As many lines as a screen has.
 pub(super) fn screen(view: &View, sample: &Sample, size: Size, terminal: &Terminal) -> Vec<String> {
-    let terminal = &Terminal { width: Some(size.columns), ..terminal.clone() };
+    let terminal = &Terminal { width: Some(size.width.into()), ..terminal.clone() };
+    let rows = usize::from(size.height);
     let mut lines: Vec<String> = vec![];
     let nodes = sample.nodes.get(..NODES_SHOWN.min(sample.nodes.len())).unwrap_or_default();
     lines.extend(nodes_table(nodes, terminal).lines().map(str::to_owned));
@@ -51,7 +52,7 @@ pub(super) fn screen(view: &View, sample: &Sample, size: Size, terminal: &Termin
     lines.extend(problem(sample, terminal));
     lines.push(String::new());
     // One line is the allocs' heads, one the foot.
-    let room = size.rows.saturating_sub(lines.len() + 2);
+    let room = rows.saturating_sub(lines.len() + 2);
     let rest = sample.allocs.get(view.first..).unwrap_or_default();
     let shown = rest.get(..room.min(rest.len())).unwrap_or_default();
     match sample.allocs.is_empty() {
@@ -59,8 +60,8 @@ pub(super) fn screen(view: &View, sample: &Sample, size: Size, terminal: &Termin
         false => lines.extend(allocs_table(shown, terminal).lines().map(str::to_owned)),
     }
     let foot = foot(view, sample, shown.len(), terminal);
-    lines.truncate(size.rows.saturating_sub(1));
-    lines.resize(size.rows.saturating_sub(1), String::new());
+    lines.truncate(rows.saturating_sub(1));
+    lines.resize(rows.saturating_sub(1), String::new());
     lines.push(foot);
     lines
 }

@@ -29,8 +29,7 @@ pub struct Size {
 pub enum InputMode {
     /// Neither input nor output is translated, because a remote terminal does that.
     Raw,
-    Keys,
-    /// Like `Keys`. On Unix, text that was typed earlier is discarded, because it is no answer to the prompt.
+    /// On Unix, text that was typed earlier is discarded, because it is no answer to the prompt.
     Password,
 }
 
