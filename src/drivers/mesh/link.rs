@@ -7,17 +7,16 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::Path;
 
+use netlink_packet_route::address::{AddressAttribute, AddressMessage};
+use netlink_packet_route::link::{InfoKind, LinkAttribute, LinkFlags, LinkInfo, LinkMessage};
+use netlink_packet_route::{AddressFamily, RouteNetlinkMessage as Message};
 use rustix::io::Errno;
 
 use super::{Change, InterfaceAddress, MeshError, MeshSpec, refused, routes};
-use crate::netlink::link::{ALIAS, INFO, INFO_KIND, LINK_HEAD, Link, MTU, NAME, UP};
-use crate::netlink::{self, ACKNOWLEDGED, CREATE, DUMP, Request};
+use crate::netlink::link::Link;
+use crate::netlink::{self, ACKNOWLEDGED, CREATE, DUMP, Request, change};
 
-/// Kinds of messages (linux/rtnetlink.h).
-const NEW_LINK: u16 = 16;
-const DELETE_LINK: u16 = 17;
-const NEW_ADDRESS: u16 = 20;
-const DELETE_ADDRESS: u16 = 21;
+/// The kind of the request (linux/rtnetlink.h).
 const GET_ADDRESS: u16 = 22;
 
 /// Attributes of an address (linux/if_addr.h).
@@ -80,9 +79,9 @@ impl Links {
 
     /// Makes an interface of this kind.
     pub(super) fn make(&self, name: &str) -> Result<(), MeshError> {
-        let request = Request::new(NEW_LINK, CREATE, &[0; LINK_HEAD]).with(NAME, &text(name));
-        let request = request.nest(INFO, |request| request.with(INFO_KIND, self.kind.as_bytes()));
-        request.ask(None).map(drop).map_err(refused("make an interface"))
+        let kind = LinkAttribute::LinkInfo(vec![LinkInfo::Kind(InfoKind::Other(self.kind.to_owned()))]);
+        change(Message::NewLink(message(0, vec![LinkAttribute::IfName(name.to_owned()), kind])), CREATE)
+            .map_err(refused("make an interface"))
     }
 
     /// Makes the interface whose, as large and as addressed as it should be, and switches it on.
@@ -94,10 +93,13 @@ impl Links {
     ) -> Result<(), MeshError> {
         let mtu = u32::from(spec.interface.mtu);
         if link.alias != self.owner.0 || link.mtu != mtu || !link.is_up {
-            let head = head(link.index, UP);
-            let request = Request::new(NEW_LINK, ACKNOWLEDGED, &head).with(MTU, &mtu.to_ne_bytes());
-            let request = request.with(ALIAS, self.owner.0.as_bytes());
-            request.ask(None).map_err(refused("set up an interface"))?;
+            let mut request = message(
+                link.index,
+                vec![LinkAttribute::Mtu(mtu), LinkAttribute::IfAlias(self.owner.0.clone())],
+            );
+            request.header.flags = LinkFlags::Up;
+            request.header.change_mask = LinkFlags::Up;
+            change(Message::NewLink(request), ACKNOWLEDGED).map_err(refused("set up an interface"))?;
             changes.push(Change::Link);
         }
 
@@ -107,7 +109,7 @@ impl Links {
         };
         let wanted: BTreeSet<_> = spec.interface.addresses.iter().map(alone).collect();
         for net in wanted.difference(&found) {
-            match change_address(NEW_ADDRESS, CREATE, link.index, *net) {
+            match change(Message::NewAddress(address(link.index, *net)), CREATE) {
                 Ok(()) => changes.push(Change::Address(*net)),
                 // The machine doesn't support IPv6, or it is disabled. Then no program there listens on such an
                 // address either.
@@ -120,7 +122,7 @@ impl Links {
         // The address of an earlier version has a prefix, whose route is needed until these exist.
         routes::claim(link.index, &spec.routes()).map_err(refused("add the routes to other nodes"))?;
         for net in found.difference(&wanted) {
-            match change_address(DELETE_ADDRESS, ACKNOWLEDGED, link.index, *net) {
+            match change(Message::DelAddress(address(link.index, *net)), ACKNOWLEDGED) {
                 Ok(()) | Err(Errno::ADDRNOTAVAIL) => changes.push(Change::Stray(*net)),
                 Err(errno) => return Err(refused("take an address away")(errno)),
             }
@@ -130,13 +132,11 @@ impl Links {
     }
 }
 
-fn text(name: &str) -> Vec<u8> {
-    name.bytes().chain([0]).collect()
-}
-
-/// `struct ifinfomsg`: family, kind, number, flags, and which of them are meant.
-fn head(index: u32, flags: u32) -> Vec<u8> {
-    [0, index, flags, flags].into_iter().flat_map(u32::to_ne_bytes).collect()
+fn message(index: u32, attributes: Vec<LinkAttribute>) -> LinkMessage {
+    let mut link = LinkMessage::default();
+    link.header.index = index;
+    link.attributes = attributes;
+    link
 }
 
 fn all() -> Result<Vec<Link>, MeshError> {
@@ -149,8 +149,8 @@ pub(super) fn index(name: &str) -> Result<Option<u32>, MeshError> {
 }
 
 pub(super) fn remove(link: &Link, changes: &mut Vec<Change>) -> Result<(), MeshError> {
-    match Request::new(DELETE_LINK, ACKNOWLEDGED, &head(link.index, 0)).ask(None) {
-        Ok(_) => changes.push(Change::Removed(link.name.clone())),
+    match change(Message::DelLink(message(link.index, vec![])), ACKNOWLEDGED) {
+        Ok(()) => changes.push(Change::Removed(link.name.clone())),
         Err(Errno::NODEV) => {}
         Err(errno) => return Err(refused("remove an interface")(errno)),
     }
@@ -176,12 +176,11 @@ fn addresses(index: u32) -> Result<BTreeSet<InterfaceAddress>, MeshError> {
     Ok(nets.collect())
 }
 
-fn change_address(kind: u16, flags: u16, index: u32, net: InterfaceAddress) -> Result<(), Errno> {
-    // AF_INET and AF_INET6 (linux/socket.h).
-    let (family, bytes) = match net.address {
-        IpAddr::V4(v4) => (2, v4.octets().to_vec()),
-        IpAddr::V6(v6) => (10, v6.octets().to_vec()),
-    };
-    let head: Vec<u8> = [family, net.prefix, 0, 0].into_iter().chain(index.to_ne_bytes()).collect();
-    Request::new(kind, flags, &head).with(LOCAL, &bytes).with(ADDRESS, &bytes).ask(None).map(drop)
+fn address(index: u32, net: InterfaceAddress) -> AddressMessage {
+    let mut address = AddressMessage::default();
+    address.header.family = if net.address.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
+    address.header.prefix_len = net.prefix;
+    address.header.index = index;
+    address.attributes = vec![AddressAttribute::Local(net.address), AddressAttribute::Address(net.address)];
+    address
 }

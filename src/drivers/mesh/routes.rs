@@ -1,36 +1,28 @@
 //! Reads this machine's routes by rtnetlink(7), and makes those to other nodes.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::Ipv4Addr;
 
 use mill_model::{IpNet, Ipv4Net};
+use netlink_packet_route::route::{
+    RouteAttribute, RouteHeader, RouteMessage, RouteMetric, RouteProtocol, RouteScope, RouteType,
+};
+use netlink_packet_route::{AddressFamily, RouteNetlinkMessage as Message};
 use rustix::io::Errno;
 
 use super::link::Owner;
 use super::{MeshError, refused};
-use crate::netlink::{self, ACKNOWLEDGED, DUMP, REPLACE, Request};
+use crate::netlink::{self, ACKNOWLEDGED, DUMP, REPLACE, Request, change};
 
-/// Kinds of messages (linux/rtnetlink.h).
-const NEW_ROUTE: u16 = 24;
-const DELETE_ROUTE: u16 = 25;
+/// The kind of the request (linux/rtnetlink.h).
 const GET_ROUTE: u16 = 26;
 
 /// Attributes of a route.
 const DESTINATION: u16 = 1;
 const INTERFACE: u16 = 4;
-const PRIORITY: u16 = 6;
-const SOURCE: u16 = 7;
-const METRICS: u16 = 8;
-const METRIC_LOCK: u16 = 1;
 const METRIC_MTU: u16 = 2;
 
 const INET: u8 = 2;
-const INET6: u8 = 10;
-
-/// The main table; a route that a person or a program has set; one without a gateway.
-const MAIN: u8 = 254;
-const STATIC: u8 = 4;
-const LINK: u8 = 253;
 
 /// The protocol number and the metric of the routes to other nodes. Those of narrow paths take precedence.
 const TO_NODE: u8 = 110;
@@ -76,21 +68,18 @@ fn all() -> Result<Vec<Vec<u8>>, Errno> {
 
 /// Routes exactly these networks through an interface, each with its source address. Other routes of the interface stay.
 pub(crate) fn claim(interface: u32, wanted: &BTreeMap<Ipv4Net, Ipv4Addr>) -> Result<(), Errno> {
-    let request = |kind, flags, to: &Ipv4Net| {
-        let head = [INET, to.prefix_len(), 0, 0, MAIN, TO_NODE, LINK, UNICAST, 0, 0, 0, 0];
-        Request::new(kind, flags, &head)
-            .with(DESTINATION, &to.addr().octets())
-            .with(INTERFACE, &interface.to_ne_bytes())
-            .with(PRIORITY, &u32::from(TO_NODE).to_ne_bytes())
+    let to_node = |to: &Ipv4Net, from| {
+        let mut route = route(interface, (*to).into(), from, TO_NODE.into());
+        route.attributes.push(RouteAttribute::Priority(TO_NODE.into()));
+        route
     };
-
     let present = routes_of(TO_NODE)?;
     for (to, from) in wanted.iter().filter(|(to, _)| !present.contains(to)) {
-        request(NEW_ROUTE, REPLACE, to).with(SOURCE, &from.octets()).ask(None)?;
+        change(Message::NewRoute(to_node(to, Some(*from))), REPLACE)?;
     }
     for stale in present.iter().filter(|to| !wanted.contains_key(to)) {
-        match request(DELETE_ROUTE, ACKNOWLEDGED, stale).ask(None) {
-            Ok(_) | Err(Errno::SRCH) => {}
+        match change(Message::DelRoute(to_node(stale, None)), ACKNOWLEDGED) {
+            Ok(()) | Err(Errno::SRCH) => {}
             Err(error) => return Err(error),
         }
     }
@@ -105,33 +94,38 @@ pub(super) fn limit(
     from: Option<Ipv4Addr>,
     mtu: Option<u16>,
 ) -> Result<(), MeshError> {
-    let (family, bytes, least) = match to.addr() {
-        IpAddr::V4(v4) => (INET, v4.octets().to_vec(), 0),
-        IpAddr::V6(v6) => (INET6, v6.octets().to_vec(), MTU_V6_MIN),
-    };
-    let head = [family, to.prefix_len(), 0, 0, MAIN, STATIC, LINK, UNICAST, 0, 0, 0, 0];
-    let (kind, flags) = if mtu.is_some() { (NEW_ROUTE, REPLACE) } else { (DELETE_ROUTE, ACKNOWLEDGED) };
-    let request = Request::new(kind, flags, &head).with(DESTINATION, &bytes);
-    let request = request.with(INTERFACE, &interface.to_ne_bytes());
-    let request = match from {
-        Some(from) => request.with(SOURCE, &from.octets()),
-        None => request,
-    };
+    let mut route = route(interface, to, from, RouteProtocol::Static);
     // `bpf_fib_lookup`, which checks the containers' packets, ignores an MTU that isn't locked (`ip_mtu_from_fib_result`).
-    let locked: u32 = if family == INET { 1 << METRIC_MTU } else { 0 };
-    let request = match mtu.map(|mtu| u32::from(mtu.max(least))) {
-        Some(mtu) => request.nest(METRICS, |all| {
-            all.with(METRIC_LOCK, &locked.to_ne_bytes()).with(METRIC_MTU, &mtu.to_ne_bytes())
-        }),
-        None => request,
+    let (locked, least) = if to.addr().is_ipv4() { (1 << METRIC_MTU, 0) } else { (0, MTU_V6_MIN) };
+    let result = if let Some(mtu) = mtu {
+        let metrics = vec![RouteMetric::Lock(locked), RouteMetric::Mtu(mtu.max(least).into())];
+        route.attributes.push(RouteAttribute::Metrics(metrics));
+        change(Message::NewRoute(route), REPLACE)
+    } else {
+        change(Message::DelRoute(route), ACKNOWLEDGED)
     };
-    match request.ask(None) {
+    match result {
         // There is none to delete.
         Err(Errno::SRCH) if mtu.is_none() => Ok(()),
         // The machine doesn't speak IPv6.
         Err(_) if to.addr().is_ipv6() => Ok(()),
-        result => result.map(drop).map_err(refused("limit packets to a node")),
+        result => result.map_err(refused("limit packets to a node")),
     }
+}
+
+/// A route without a gateway.
+fn route(interface: u32, to: IpNet, from: Option<Ipv4Addr>, protocol: RouteProtocol) -> RouteMessage {
+    let mut route = RouteMessage::default();
+    route.header.address_family =
+        if to.addr().is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
+    route.header.destination_prefix_length = to.prefix_len();
+    route.header.table = RouteHeader::RT_TABLE_MAIN;
+    route.header.protocol = protocol;
+    route.header.scope = RouteScope::Link;
+    route.header.kind = RouteType::Unicast;
+    route.attributes = vec![RouteAttribute::Destination(to.addr().into()), RouteAttribute::Oif(interface)];
+    route.attributes.extend(from.map(|from| RouteAttribute::PrefSource(from.into())));
+    route
 }
 
 fn read(message: &[u8], own: &[u32]) -> Option<Ipv4Net> {

@@ -11,17 +11,17 @@ use super::{DUMP, Request, attribute};
 const GET_LINK: u16 = 18;
 
 /// Attributes of a link (linux/if_link.h).
-pub(crate) const NAME: u16 = 3;
-pub(crate) const MTU: u16 = 4;
-pub(crate) const INFO: u16 = 18;
-pub(crate) const INFO_KIND: u16 = 1;
-pub(crate) const ALIAS: u16 = 20;
+const NAME: u16 = 3;
+const MTU: u16 = 4;
+const INFO: u16 = 18;
+const INFO_KIND: u16 = 1;
+const ALIAS: u16 = 20;
 
 /// The flag of a link that is switched on (linux/if.h).
-pub(crate) const UP: u32 = 1;
+const UP: u32 = 1;
 
 /// Bytes of `struct ifinfomsg`.
-pub(crate) const LINK_HEAD: usize = 16;
+const LINK_HEAD: usize = 16;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Link {

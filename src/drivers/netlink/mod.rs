@@ -53,7 +53,7 @@ impl Request {
         Self { bytes }
     }
 
-    pub(crate) fn of(message: RouteNetlinkMessage, flags: u16) -> Self {
+    fn of(message: RouteNetlinkMessage, flags: u16) -> Self {
         let mut message = NetlinkMessage::new(NetlinkHeader::default(), message.into());
         message.header.flags = flags;
         message.finalize();
@@ -109,6 +109,11 @@ impl Request {
             }
         }
     }
+}
+
+/// Changes an interface, an address, a route or a filter.
+pub(crate) fn change(message: RouteNetlinkMessage, flags: u16) -> Result<(), Errno> {
+    Request::of(message, flags).ask(None).map(drop)
 }
 
 /// Takes messages apart; whether the last one is among them.

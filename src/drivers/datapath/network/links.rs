@@ -25,7 +25,7 @@ use rustix::net::netdevice::name_to_index;
 use rustix::net::{self, SocketFlags, SocketType};
 
 use super::{VETH_PREFIX, VXLAN, VXLAN_MTU};
-use crate::netlink::{ACKNOWLEDGED, CREATE, REPLACE, Request};
+use crate::netlink::{ACKNOWLEDGED, CREATE, REPLACE, change};
 
 /// The name of a container's interface.
 pub(super) const INSIDE: &str = "eth0";
@@ -85,7 +85,7 @@ pub(super) fn raise_inside(address: Ipv4Net, gateway: Ipv4Addr) -> Result<(), Er
     let mut default = route(RouteType::Unicast);
     default.attributes =
         vec![RouteAttribute::Gateway(RouteAddress::Inet(gateway)), RouteAttribute::Oif(index)];
-    send(Message::NewRoute(default), CREATE)
+    change(Message::NewRoute(default), CREATE)
 }
 
 /// Gives a container its IPv6 address and default route. The thread must be in its namespace.
@@ -117,7 +117,7 @@ pub(super) fn add_vxlan(address: Ipv4Net, alias: &str) -> Result<u32, Errno> {
 pub(super) fn remove(index: u32) -> Result<(), Errno> {
     let mut link = LinkMessage::default();
     link.header.index = index;
-    match send(Message::DelLink(link), ACKNOWLEDGED) {
+    match change(Message::DelLink(link), ACKNOWLEDGED) {
         Err(Errno::NODEV) => Ok(()),
         result => result,
     }
@@ -133,10 +133,10 @@ pub(super) fn reject_unassigned(subnet: Option<Ipv4Net>) -> Result<(), Errno> {
     };
     let present = crate::mesh::routes_of(ROUTE_PROTOCOL.into())?;
     for stale in present.iter().filter(|network| Some(**network) != subnet) {
-        send(Message::DelRoute(rejecting(*stale)), ACKNOWLEDGED)?;
+        change(Message::DelRoute(rejecting(*stale)), ACKNOWLEDGED)?;
     }
     match subnet.filter(|subnet| !present.contains(subnet)) {
-        Some(subnet) => send(Message::NewRoute(rejecting(subnet)), REPLACE),
+        Some(subnet) => change(Message::NewRoute(rejecting(subnet)), REPLACE),
         None => Ok(()),
     }
 }
@@ -153,7 +153,7 @@ pub(super) fn set_filter(
     qdisc.header.handle = TcHandle { major: u16::MAX, minor: 0 };
     qdisc.header.parent = TcHandle::CLSACT;
     qdisc.attributes = vec![TcAttribute::Kind("clsact".to_owned())];
-    match send(Message::NewQueueDiscipline(qdisc), CREATE) {
+    match change(Message::NewQueueDiscipline(qdisc), CREATE) {
         Ok(()) | Err(Errno::EXIST) => {}
         Err(error) => return Err(error),
     }
@@ -171,7 +171,7 @@ pub(super) fn set_filter(
         TcAttribute::Kind(TcFilterBpf::KIND.to_owned()),
         TcAttribute::Options(options.map(TcOption::Bpf).into()),
     ];
-    send(Message::NewTrafficFilter(filter), REPLACE)
+    change(Message::NewTrafficFilter(filter), REPLACE)
 }
 
 /// Without a route, a link-local address would still make programs try IPv6 first. A kernel without IPv6 has no such setting.
@@ -197,7 +197,7 @@ fn link_without_arp(name: &str, mac: Vec<u8>, mtu: u16) -> LinkMessage {
 
 fn add_link(mut link: LinkMessage, name: &str, kind: InfoKind, data: InfoData) -> Result<u32, Errno> {
     link.attributes.push(LinkAttribute::LinkInfo(vec![LinkInfo::Kind(kind), LinkInfo::Data(data)]));
-    send(Message::NewLink(link), CREATE)?;
+    change(Message::NewLink(link), CREATE)?;
     set_ipv6(name, false);
     index_of(name).ok_or(Errno::NODEV)
 }
@@ -208,7 +208,7 @@ fn raise(index: u32, alias: Option<&str>) -> Result<(), Errno> {
     link.header.flags = LinkFlags::Up;
     link.header.change_mask = LinkFlags::Up;
     link.attributes.extend(alias.map(|alias| LinkAttribute::IfAlias(alias.to_owned())));
-    send(Message::SetLink(link), ACKNOWLEDGED)
+    change(Message::SetLink(link), ACKNOWLEDGED)
 }
 
 /// Gives an interface the address `own`, and a route to `reached`.
@@ -221,7 +221,7 @@ fn add_address(index: u32, own: impl Into<IpAddr>, reached: impl Into<IpNet>) ->
     address.header.prefix_len = reached.prefix_len();
     address.header.index = index;
     address.attributes = vec![AddressAttribute::Local(own.into()), AddressAttribute::Address(reached.addr())];
-    send(Message::NewAddress(address), CREATE)
+    change(Message::NewAddress(address), CREATE)
 }
 
 fn ipv6_of(container: Ipv4Addr) -> Ipv6Addr {
@@ -233,7 +233,7 @@ fn add_ipv6_route(index: u32, prefix: u8, target: RouteAttribute) -> Result<(), 
     route.header.address_family = AddressFamily::Inet6;
     route.header.destination_prefix_length = prefix;
     route.attributes = vec![target, RouteAttribute::Oif(index)];
-    send(Message::NewRoute(route), CREATE)
+    change(Message::NewRoute(route), CREATE)
 }
 
 fn route(kind: RouteType) -> RouteMessage {
@@ -243,8 +243,4 @@ fn route(kind: RouteType) -> RouteMessage {
     route.header.protocol = if kind == RouteType::Unreachable { ROUTE_PROTOCOL } else { RouteProtocol::Boot };
     route.header.kind = kind;
     route
-}
-
-fn send(message: Message, flags: u16) -> Result<(), Errno> {
-    Request::of(message, flags).ask(None).map(drop)
 }
