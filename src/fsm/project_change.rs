@@ -33,6 +33,23 @@ pub struct NewDeploy {
     pub commit: Option<Box<Commit>>,
 }
 
+impl NewDeploy {
+    /// A deploy without options, which waits for its turn.
+    pub fn new(kind: DeployKind, target: Arc<ProjectSpec>, by: impl Into<String>) -> Self {
+        Self {
+            project: target.name.clone(),
+            kind,
+            target,
+            replace: false,
+            by: by.into(),
+            deployer_projects: None,
+            watch: None,
+            grace: None,
+            commit: None,
+        }
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProjectChange {
     pub deploy: NewDeploy,

@@ -261,21 +261,14 @@ pub(crate) mod tests {
         web.routes = routes.iter().map(route).collect();
         let target =
             Arc::new(ProjectSpec { name: project.parse().unwrap(), services: vec![web], tasks: vec![] });
-        let (project, kind) = (target.name.clone(), DeployKind::Deploy);
+        let kind = DeployKind::Deploy;
         let (by, deployer_projects) = (String::new(), None);
         apply(
             cluster,
             3,
             Command::BeginDeploy(crate::NewDeploy {
-                project,
-                kind,
-                target,
-                replace: false,
-                by,
                 deployer_projects,
-                watch: None,
-                grace: None,
-                commit: None,
+                ..crate::NewDeploy::new(kind, target, by)
             }),
         )
     }
@@ -367,18 +360,8 @@ pub(crate) mod tests {
             db.listen = numbers.map(published).collect();
             let target =
                 Arc::new(ProjectSpec { name: project.parse().unwrap(), services: vec![db], tasks: vec![] });
-            let (project, kind, by) = (target.name.clone(), DeployKind::Deploy, String::new());
-            let command = Command::BeginDeploy(crate::NewDeploy {
-                project,
-                kind,
-                target,
-                replace: false,
-                by,
-                deployer_projects: None,
-                watch: None,
-                grace: None,
-                commit: None,
-            });
+            let (kind, by) = (DeployKind::Deploy, String::new());
+            let command = Command::BeginDeploy(crate::NewDeploy::new(kind, target, by));
             apply(&mut cluster, 3, command).map(drop).map_err(|rejected| rejected.to_string())
         };
         publish("shop", 53..54, Protocol::Tcp).unwrap();

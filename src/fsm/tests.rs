@@ -200,14 +200,9 @@ fn any_deploy(cluster: &Cluster, project: &str, dice: Dice) -> Command {
     let (by, deployer_projects) = ("test".to_owned(), None);
     Command::BeginDeploy(NewDeploy {
         project,
-        kind,
-        target,
         replace,
-        by,
         deployer_projects,
-        watch: None,
-        grace: None,
-        commit: None,
+        ..NewDeploy::new(kind, target, by)
     })
 }
 
@@ -311,17 +306,7 @@ pub(crate) fn bootstrapped() -> Cluster {
 fn begin(target: &Arc<ProjectSpec>) -> Command {
     let (project, target, kind, by) =
         (target.name.clone(), Arc::clone(target), DeployKind::Deploy, String::new());
-    Command::BeginDeploy(NewDeploy {
-        project,
-        kind,
-        target,
-        replace: false,
-        by,
-        deployer_projects: None,
-        watch: None,
-        grace: None,
-        commit: None,
-    })
+    Command::BeginDeploy(NewDeploy { project, ..NewDeploy::new(kind, target, by) })
 }
 
 /// A cluster whose bounded lists have all been full and have forgotten their oldest.

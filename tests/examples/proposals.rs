@@ -178,18 +178,7 @@ impl Log {
         let target = ProjectSpec { name: project.clone(), services: vec![service], tasks: vec![] };
         let (kind, by) = (DeployKind::Deploy, "bench".to_owned());
         let target = Arc::new(target);
-        self.propose(Command::BeginDeploy(mill_fsm::NewDeploy {
-            project,
-            kind,
-            target,
-            replace: false,
-            by,
-            deployer_projects: None,
-            watch: None,
-            grace: None,
-            commit: None,
-        }))
-        .await?;
+        self.propose(Command::BeginDeploy(mill_fsm::NewDeploy::new(kind, target, by))).await?;
         for round in 0..ROUNDS_MAX {
             let cluster = self.cluster();
             if cluster.allocs.len() == usize::try_from(ALLOCS)? {

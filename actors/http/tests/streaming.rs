@@ -232,17 +232,10 @@ async fn waiting_in_line_being_replaced_and_having_no_room_are_told() {
 
     let third = room.act(|world| {
         let target = target("web:3", 64 << 20);
-        let (project, by) = (target.name.clone(), "test".to_owned());
+        let by = "test".to_owned();
         let begin = Command::BeginDeploy(mill_fsm::NewDeploy {
-            project,
-            kind: DeployKind::Deploy,
-            target,
             replace: true,
-            by,
-            deployer_projects: None,
-            watch: None,
-            grace: None,
-            commit: None,
+            ..mill_fsm::NewDeploy::new(DeployKind::Deploy, target, by)
         });
         world.apply(begin).unwrap();
         world.settle();

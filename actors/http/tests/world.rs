@@ -146,17 +146,7 @@ impl World {
     }
 
     pub(in crate::http) fn begin(&mut self, target: &Arc<ProjectSpec>, kind: DeployKind) -> DeployId {
-        let command = Command::BeginDeploy(mill_fsm::NewDeploy {
-            project: target.name.clone(),
-            kind,
-            target: Arc::clone(target),
-            replace: false,
-            by: "test".to_owned(),
-            deployer_projects: None,
-            watch: None,
-            grace: None,
-            commit: None,
-        });
+        let command = Command::BeginDeploy(mill_fsm::NewDeploy::new(kind, Arc::clone(target), "test"));
         match self.apply(command).unwrap() {
             CommandOutput::Deploy(id) => id,
             other => panic!("a deploy has an id: {other:?}"),

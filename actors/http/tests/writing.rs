@@ -341,17 +341,7 @@ async fn what_makes_no_sense_as_things_stand_is_a_conflict_with_a_way_out() {
     // The state machine has the same rule, for the case that it comes true in between.
     let target = room.act(|world| world.cluster.projects[&shop()].spec());
     let kind = DeployKind::Scale { service: web.name.clone() };
-    let late = mill_fsm::Command::BeginDeploy(mill_fsm::NewDeploy {
-        project: shop(),
-        kind,
-        target: target.into(),
-        replace: false,
-        by: String::new(),
-        deployer_projects: None,
-        watch: None,
-        grace: None,
-        commit: None,
-    });
+    let late = mill_fsm::Command::BeginDeploy(mill_fsm::NewDeploy::new(kind, target.into(), ""));
     assert_eq!(room.act(|world| world.apply(late)), Err(Rejected::DeployUnderWay(third.id)));
     // A second file waits for the first, and a third of them takes their place.
     let waits = api.deploy(&file(&SHOP.replace("web:1", "web:4"))).await.unwrap();

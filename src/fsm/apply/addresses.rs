@@ -107,20 +107,13 @@ mod tests {
         let service = |name: &&str| ServiceSpec::new(name.parse().unwrap(), "r.test/app:v1".parse().unwrap());
         let services = services.iter().map(service).collect();
         let target = Arc::new(ProjectSpec { name: "shop".parse().unwrap(), services, tasks: vec![] });
-        let (project, kind) = (target.name.clone(), DeployKind::Deploy);
+        let kind = DeployKind::Deploy;
         apply(
             cluster,
             3,
             Command::BeginDeploy(crate::NewDeploy {
-                project,
-                kind,
-                target,
                 replace: true,
-                by: String::new(),
-                deployer_projects: None,
-                watch: None,
-                grace: None,
-                commit: None,
+                ..crate::NewDeploy::new(kind, target, "")
             }),
         )
     }

@@ -97,18 +97,8 @@ mod tests {
     fn begin_deploy(cluster: &mut Cluster, service: ServiceSpec) {
         let target =
             Arc::new(ProjectSpec { name: "blog".parse().unwrap(), services: vec![service], tasks: vec![] });
-        let (project, kind) = (target.name.clone(), DeployKind::Deploy);
-        let begin = Command::BeginDeploy(crate::NewDeploy {
-            project,
-            kind,
-            target,
-            replace: false,
-            by: String::new(),
-            deployer_projects: None,
-            watch: None,
-            grace: None,
-            commit: None,
-        });
+        let kind = DeployKind::Deploy;
+        let begin = Command::BeginDeploy(crate::NewDeploy::new(kind, target, ""));
         apply(cluster, 5, begin).unwrap();
     }
 

@@ -95,14 +95,11 @@ impl Cluster {
 
 fn undeploy(project: &ProjectName) -> NewDeploy {
     NewDeploy {
-        project: project.clone(),
-        kind: DeployKind::Undeploy,
-        target: Arc::new(ProjectSpec { name: project.clone(), services: vec![], tasks: vec![] }),
         replace: true,
-        by: EXPIRY.to_owned(),
-        deployer_projects: None,
-        watch: None,
-        grace: None,
-        commit: None,
+        ..NewDeploy::new(
+            DeployKind::Undeploy,
+            Arc::new(ProjectSpec { name: project.clone(), services: vec![], tasks: vec![] }),
+            EXPIRY,
+        )
     }
 }

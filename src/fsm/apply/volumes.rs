@@ -238,20 +238,13 @@ mod tests {
 
     fn deploy(cluster: &mut Cluster, services: Vec<ServiceSpec>) -> ApplyResult {
         let target = Arc::new(ProjectSpec { name: "shop".parse().unwrap(), services, tasks: vec![] });
-        let (project, kind) = (target.name.clone(), DeployKind::Deploy);
+        let kind = DeployKind::Deploy;
         apply(
             cluster,
             3,
             Command::BeginDeploy(crate::NewDeploy {
-                project,
-                kind,
-                target,
                 replace: true,
-                by: String::new(),
-                deployer_projects: None,
-                watch: None,
-                grace: None,
-                commit: None,
+                ..crate::NewDeploy::new(kind, target, "")
             }),
         )
     }

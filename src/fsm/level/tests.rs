@@ -15,17 +15,7 @@ fn size_of_shared_memory_needs_its_level_in_deploys_and_tasks() {
         task.container.options.shm_size = size;
         let (project, by) = ("shop".parse::<mill_model::ProjectName>().unwrap(), String::new());
         let target = ProjectSpec { name: project.clone(), services: vec![], tasks: vec![task.clone()] };
-        let deploy = Command::BeginDeploy(NewDeploy {
-            project: project.clone(),
-            kind: DeployKind::Deploy,
-            target: Arc::new(target),
-            replace: false,
-            by: by.clone(),
-            deployer_projects: None,
-            watch: None,
-            grace: None,
-            commit: None,
-        });
+        let deploy = Command::BeginDeploy(NewDeploy::new(DeployKind::Deploy, Arc::new(target), by.clone()));
         let spawn = Command::SpawnTask { id: "job-2222".parse().unwrap(), project, spec: Arc::new(task), by };
         assert_eq!([deploy.level(), spawn.level()], [level; 2]);
     }

@@ -79,21 +79,8 @@ fn comes_and_goes(author: &mut Author) {
     let none = ServiceSpec { replicas: 0, ..ServiceSpec::new(name(0), "r.test/app:v1".parse().unwrap()) };
     for (kind, services) in [(DeployKind::Deploy, vec![none]), (DeployKind::Undeploy, vec![])] {
         let target = Arc::new(ProjectSpec { name: project.clone(), services, tasks: vec![] });
-        let (project, by) = (project.clone(), "ann".to_owned());
-        author.writes(
-            4,
-            Command::BeginDeploy(NewDeploy {
-                project,
-                kind,
-                target,
-                replace: false,
-                by,
-                deployer_projects: None,
-                watch: None,
-                grace: None,
-                commit: None,
-            }),
-        );
+        let by = "ann".to_owned();
+        author.writes(4, Command::BeginDeploy(NewDeploy::new(kind, target, by)));
         let deploy = *author.cluster.deploys.keys().next_back().unwrap();
         for state in [StepState::Rolling, StepState::Done] {
             author.writes(4, Command::AdvanceStep { deploy, name: name(0), state, reason: None });
@@ -123,21 +110,8 @@ fn leaves_volumes(author: &mut Author) {
     for (kind, services) in [(DeployKind::Deploy, vec![store]), (DeployKind::Undeploy, vec![])] {
         let begins = !services.is_empty();
         let target = Arc::new(ProjectSpec { name: project.clone(), services, tasks: vec![] });
-        let (project, by) = (project.clone(), "ann".to_owned());
-        author.writes(
-            4,
-            Command::BeginDeploy(NewDeploy {
-                project,
-                kind,
-                target,
-                replace: false,
-                by,
-                deployer_projects: None,
-                watch: None,
-                grace: None,
-                commit: None,
-            }),
-        );
+        let by = "ann".to_owned();
+        author.writes(4, Command::BeginDeploy(NewDeploy::new(kind, target, by)));
         let deploy = *author.cluster.deploys.keys().next_back().unwrap();
         author.writes(
             4,
@@ -168,17 +142,7 @@ fn leaves_volumes(author: &mut Author) {
 fn deploys_everything(author: &mut Author) {
     let (kind, target) = (DeployKind::Deploy, everything());
     let deployer_projects = Some([target.name.clone()].into());
-    let begin = Command::BeginDeploy(NewDeploy {
-        project: target.name.clone(),
-        kind,
-        target,
-        replace: false,
-        by: "ann".into(),
-        deployer_projects,
-        watch: None,
-        grace: None,
-        commit: None,
-    });
+    let begin = Command::BeginDeploy(NewDeploy { deployer_projects, ..NewDeploy::new(kind, target, "ann") });
     author.writes(4, begin);
 }
 

@@ -404,18 +404,8 @@ fn undeploy(cluster: &Cluster, project: &ProjectName) -> Option<Command> {
 }
 
 pub(super) fn begin(kind: DeployKind, target: ProjectSpec, replace: bool) -> Command {
-    let (project, target) = (target.name.clone(), Arc::new(target));
-    Command::BeginDeploy(mill_fsm::NewDeploy {
-        project,
-        kind,
-        target,
-        replace,
-        by: "user".to_owned(),
-        deployer_projects: None,
-        watch: None,
-        grace: None,
-        commit: None,
-    })
+    let target = Arc::new(target);
+    Command::BeginDeploy(mill_fsm::NewDeploy { replace, ..mill_fsm::NewDeploy::new(kind, target, "user") })
 }
 
 fn port() -> Option<Port> {

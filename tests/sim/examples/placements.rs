@@ -238,17 +238,7 @@ impl World {
         let placed = |spec| ServiceSpec { place: self.place.clone(), replicas: self.replicas, ..spec };
         let services = specs?.into_iter().map(placed).collect();
         let target = Arc::new(ProjectSpec { name: project.clone(), services, tasks: vec![] });
-        self.apply(&Command::BeginDeploy(mill_fsm::NewDeploy {
-            project: project.clone(),
-            kind: DeployKind::Deploy,
-            target,
-            replace: false,
-            by: "bench".to_owned(),
-            deployer_projects: None,
-            watch: None,
-            grace: None,
-            commit: None,
-        }))?;
+        self.apply(&Command::BeginDeploy(mill_fsm::NewDeploy::new(DeployKind::Deploy, target, "bench")))?;
         Ok(())
     }
 

@@ -107,18 +107,8 @@ fn owner_stays_with_the_volume_of_its_sidecar() {
         assert_eq!((outcome, most, pairs(&world)), (Outcome::Succeeded, 1, vec![2]), "{vpn} {app}");
     }
     let target = project("shop", vec![owner("vpn2", 2), with_volume("app2")], vec![]);
-    let (project, kind, by) = (target.name.clone(), DeployKind::Deploy, String::new());
-    let scaled = Command::BeginDeploy(mill_fsm::NewDeploy {
-        project,
-        kind,
-        target,
-        replace: false,
-        by,
-        deployer_projects: None,
-        watch: None,
-        grace: None,
-        commit: None,
-    });
+    let (kind, by) = (DeployKind::Deploy, String::new());
+    let scaled = Command::BeginDeploy(mill_fsm::NewDeploy::new(kind, target, by));
     assert!(matches!(world.apply(scaled), Err(Rejected::VolumeReplicas { .. })));
 }
 

@@ -39,18 +39,9 @@ fn with_canary() -> (World, DeployId) {
 
 fn watched() -> (World, DeployId) {
     let (mut world, target) = (running(), shop(2, 0));
-    let (project, kind, by, watch) = (target.name.clone(), DeployKind::Deploy, String::new(), Some(WATCH));
-    let begin = Command::BeginDeploy(mill_fsm::NewDeploy {
-        project,
-        kind,
-        target,
-        replace: false,
-        by,
-        deployer_projects: None,
-        watch,
-        grace: None,
-        commit: None,
-    });
+    let (kind, by, watch) = (DeployKind::Deploy, String::new(), Some(WATCH));
+    let begin =
+        Command::BeginDeploy(mill_fsm::NewDeploy { watch, ..mill_fsm::NewDeploy::new(kind, target, by) });
     let Ok(CommandOutput::Deploy(id)) = world.apply(begin) else { panic!("no deploy begins") };
     world.settle("shop/web");
     assert_eq!((world.state(id, "api"), world.deploy(id).outcome), (StepState::Done, None));

@@ -150,15 +150,8 @@ impl World {
         replace: bool,
     ) -> DeployId {
         let command = Command::BeginDeploy(mill_fsm::NewDeploy {
-            project: target.name.clone(),
-            kind,
-            target: Arc::clone(target),
             replace,
-            by: "test".to_owned(),
-            deployer_projects: None,
-            watch: None,
-            grace: None,
-            commit: None,
+            ..mill_fsm::NewDeploy::new(kind, Arc::clone(target), "test")
         });
         match self.apply(command).unwrap() {
             CommandOutput::Deploy(id) => id,

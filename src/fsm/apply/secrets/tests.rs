@@ -30,17 +30,7 @@ fn target(project: &str, pin: Option<(&str, u32)>) -> Arc<ProjectSpec> {
 }
 
 fn begin(cluster: &mut Cluster, target: &Arc<ProjectSpec>) -> Result<DeployId, Rejected> {
-    let command = Command::BeginDeploy(NewDeploy {
-        project: target.name.clone(),
-        kind: DeployKind::Deploy,
-        target: Arc::clone(target),
-        replace: false,
-        by: String::new(),
-        deployer_projects: None,
-        watch: None,
-        grace: None,
-        commit: None,
-    });
+    let command = Command::BeginDeploy(NewDeploy::new(DeployKind::Deploy, Arc::clone(target), ""));
     match apply(cluster, 5, command)? {
         CommandOutput::Deploy(id) => Ok(id),
         other => panic!("{other:?}"),

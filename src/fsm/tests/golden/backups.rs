@@ -59,17 +59,11 @@ fn deploy(author: &mut Author, id: &VolumeId, place: Place) {
     }];
     spec.place = vec![place];
     let deploy = author.cluster.next_deploy;
-    let begin = Command::BeginDeploy(NewDeploy {
-        project: id.project.clone(),
-        kind: DeployKind::Deploy,
-        target: Arc::new(ProjectSpec { name: id.project.clone(), services: vec![spec], tasks: vec![] }),
-        replace: false,
-        by: "ann".to_owned(),
-        deployer_projects: None,
-        watch: None,
-        grace: None,
-        commit: None,
-    });
+    let begin = Command::BeginDeploy(NewDeploy::new(
+        DeployKind::Deploy,
+        Arc::new(ProjectSpec { name: id.project.clone(), services: vec![spec], tasks: vec![] }),
+        "ann",
+    ));
     author.writes(4, begin);
     for state in [StepState::Rolling, StepState::Done] {
         author.writes(4, Command::AdvanceStep { deploy, name: name(0), state, reason: None });

@@ -26,22 +26,9 @@ pub(super) fn moves_a_volume(author: &mut Author) {
     db.container.volumes.push(VolumeMount { cloud: true, ..mount });
     let (project, version) = (id.project.clone(), Version { hash: service_hash(&db), restarts: 0 });
     let workload = Workload { project: project.clone(), name: name(0) };
-    let target = Arc::new(ProjectSpec { name: project.clone(), services: vec![db], tasks: vec![] });
+    let target = Arc::new(ProjectSpec { name: project, services: vec![db], tasks: vec![] });
     let (kind, by) = (DeployKind::Deploy, "ann".to_owned());
-    author.writes(
-        4,
-        Command::BeginDeploy(NewDeploy {
-            project,
-            kind,
-            target,
-            replace: false,
-            by,
-            deployer_projects: None,
-            watch: None,
-            grace: None,
-            commit: None,
-        }),
-    );
+    author.writes(4, Command::BeginDeploy(NewDeploy::new(kind, target, by)));
     let deploy = *author.cluster.deploys.keys().next_back().unwrap();
     let new =
         NewAlloc { id: "cloud-2222".parse().unwrap(), workload, index: 0, version, node: NodeId(1), deploy };

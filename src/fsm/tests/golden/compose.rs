@@ -30,20 +30,13 @@ pub(super) fn passes_data_on(author: &mut Author) {
         author.writes(
             4,
             Command::BeginDeploy(NewDeploy {
-                project: project.clone(),
-                kind,
-                target,
-                replace: false,
-                by: "ann".to_owned(),
-                deployer_projects: None,
-                watch: None,
-                grace: None,
                 commit: Some(Box::new(Commit {
                     id: "3f9c2ab".to_owned(),
                     message: "Keep the data".to_owned(),
                     author: "ann".to_owned(),
                     is_dirty: fails,
                 })),
+                ..NewDeploy::new(kind, target, "ann")
             }),
         );
         author.writes(4, advance(StepState::Rolling, None));

@@ -77,19 +77,12 @@ fn binds_a_sidecar(author: &mut Author) {
     let services =
         vec![vpn, service("app", NetworkMode::Service, Some("vpn")), service("hub", NetworkMode::Host, None)];
     let target = Arc::new(ProjectSpec { name: "media".parse().unwrap(), services, tasks: vec![] });
-    let (project, kind, by) = (target.name.clone(), DeployKind::Deploy, "ann".to_owned());
+    let (kind, by) = (DeployKind::Deploy, "ann".to_owned());
     author.writes(
         4,
         Command::BeginDeploy(NewDeploy {
-            project,
-            kind,
-            target: Arc::clone(&target),
-            replace: false,
-            by,
-            deployer_projects: None,
-            watch: None,
             grace: Some(std::time::Duration::from_secs(3)),
-            commit: None,
+            ..NewDeploy::new(kind, Arc::clone(&target), by)
         }),
     );
     let deploy = *author.cluster.deploys.keys().next_back().unwrap();

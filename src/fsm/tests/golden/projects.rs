@@ -187,17 +187,7 @@ fn import(author: &mut Author, project: &ProjectName, volumes: BTreeMap<VolumeNa
 }
 
 fn deploy(kind: DeployKind, target: ProjectSpec) -> NewDeploy {
-    NewDeploy {
-        project: target.name.clone(),
-        kind,
-        target: Arc::new(target),
-        replace: false,
-        by: "ann".to_owned(),
-        deployer_projects: None,
-        watch: None,
-        grace: None,
-        commit: None,
-    }
+    NewDeploy::new(kind, Arc::new(target), "ann")
 }
 
 fn finish(author: &mut Author, project: &ProjectName) {

@@ -24,15 +24,8 @@ pub(super) fn tries_versions(author: &mut Author) {
         let deploy = author.cluster.next_deploy;
         let advance = |state, reason| Command::AdvanceStep { deploy, name: name(0), state, reason };
         let begin = Command::BeginDeploy(NewDeploy {
-            project: project.clone(),
-            kind: DeployKind::Deploy,
-            target,
-            replace: false,
-            by: "ann".to_owned(),
-            grace: None,
-            deployer_projects: None,
             watch: Some(Duration::from_secs(120)),
-            commit: None,
+            ..NewDeploy::new(DeployKind::Deploy, target, "ann")
         });
         for command in [
             begin,
