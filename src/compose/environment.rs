@@ -25,7 +25,8 @@ use crate::{DomainRequest, Request, Variables, paths};
 /// The environment that has the project's own name.
 const PRODUCTION: &str = "production";
 
-const KEYS: [&str; 7] = ["context", "project", "files", "variables", "domain", "publish-ports", "clean-task"];
+pub(crate) const KEYS: [&str; 7] =
+    ["context", "project", "files", "variables", "domain", "publish-ports", "clean-task"];
 
 /// The keys of the top-level `x-mill`.
 pub(crate) const SETTINGS: [&str; 5] = ["context", "environments", "network", "lifecycle", "docker-socket"];

@@ -13,6 +13,7 @@ mod networks;
 mod properties;
 mod proxies;
 mod reading;
+mod schema;
 
 use std::collections::BTreeMap;
 use std::io;
