@@ -6,6 +6,7 @@
 mod forbidden;
 mod guarantees;
 mod layers;
+mod limits;
 mod modules;
 mod pure_crates;
 mod tree;
