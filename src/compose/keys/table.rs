@@ -38,7 +38,7 @@ pub(crate) const KEYS: &[Key] = keys! {
         "services volumes secrets configs" Named(No), SAME;
         "name" Text, Honoured("Characters that aren't valid in a host name become `-`.");
         "include" Maps(Keys(&["path"])), Honoured("Local files only.");
-        "networks" Named(No), Honoured("See [Networks](#networks).");
+        "networks" Named(No), Honoured("See [Networks](compose-services.md#networks).");
         "x-mill" Any, Honoured("`network`, `lifecycle` and `docker-socket` apply to all services. For `context` and `environments`, see [Environments and previews](../guides/environments.md). Other keys are ignored.");
         "version" Text, Ignored;
         "models" Any, Ignored;
@@ -60,7 +60,7 @@ pub(crate) const KEYS: &[Key] = keys! {
     }
     "volumes" {
         "name" Text, Honoured("Identifies the volume within its project, so the key can be renamed.");
-        "external" Any, Honoured("See [External volumes](#external-volumes).");
+        "external" Any, Honoured("See [External volumes](compose-volumes.md#external-volumes).");
         "driver" Text, Error("Mill doesn't support Docker plugins", "remove it to keep the data on the node"), unless ["local"];
         "driver_opts" Pairs, Honoured("`o: bind` mounts a path on the node, `type: tmpfs` a tmpfs of each container, and `type: nfs` an NFS export. Empty values are ignored. Anything else is an error.");
         "x-mill" Map(No), SAME;
@@ -93,23 +93,23 @@ pub(crate) const KEYS: &[Key] = keys! {
         "group_add profiles" Texts, SAME;
         "stop_grace_period" Duration, SAME;
         "extends" Map(Keys(&["service"])), SAME;
-        "healthcheck" Map(No), Honoured("See [Health checks](#health-checks).");
+        "healthcheck" Map(No), Honoured("See [Health checks](../guides/health-checks.md).");
         "deploy" Map(No), SAME;
-        "build" Map(Keys(&["context"])), Honoured("See [Images](#images).");
+        "build" Map(Keys(&["context"])), Honoured("See [Images](compose-images.md).");
         "command entrypoint" Words, Honoured("An empty `entrypoint` needs a `command`.");
         "environment" Pairs, Honoured("A service with one port gets `PORT`, unless the file or the image sets it. Dates are passed as written. A variable without a value keeps the image's.");
         "env_file" Maps(Keys(&["path"])), SAME;
-        "restart" Text, Honoured("See [Services and tasks](#services-and-tasks).");
+        "restart" Text, Honoured("See [Services and tasks](compose-services.md#services-and-tasks).");
         "scale" Number, SAME;
         "container_name" Text, Honoured("An additional DNS name of the service within its project.");
         "depends_on" Named(No), SAME;
         "links" Texts, SAME;
-        "ports" Maps(Form(port)), Honoured("See [Ports](#ports).");
+        "ports" Maps(Form(port)), Honoured("See [Ports](compose-services.md#ports).");
         "expose" Texts, SAME;
-        "networks" Named(No), Honoured("See [Networks](#networks).");
+        "networks" Named(No), Honoured("See [Networks](compose-services.md#networks).");
         "network_mode" Text, Honoured("`container:NAME` must be the `container_name` of a service. In mapped mode, `host` publishes the ports of `ports` and `expose`, and `service:NAME` is an error.");
         "extra_hosts" Hosts, Honoured("One address per name. `host-gateway` doesn't reach programs that listen only on the node's loopback address.");
-        "volumes" Maps(Form(volume)), Honoured("See [Volumes and files](#volumes-and-files).");
+        "volumes" Maps(Form(volume)), Honoured("See [Volumes and files](compose-volumes.md).");
         "volumes_from" Texts, Honoured("Copies the other service's mounts. `container:` is an error.");
         "tmpfs" Texts, SAME;
         "secrets configs" Maps(Keys(&["source"])), SAME;
@@ -124,8 +124,8 @@ pub(crate) const KEYS: &[Key] = keys! {
         "devices" Maps(Form(device)), Honoured("Either a device at the same path with all permissions, or a CDI kind. An admin must deploy devices first.");
         "gpus" Maps(Form(gpus)), Honoured("NVIDIA GPUs through CDI, for the service's exclusive use. `all` means one GPU.");
         "platform" Text, Honoured("Each node pulls the image for its own CPU architecture. Operating systems other than Linux are errors.");
-        "pull_policy" Text, Honoured("`missing` and `never` keep the image that was last pulled or deployed. Without one, `never` needs a [local image](#local-images). Any policy except `build` and `never` pulls `image` instead of building it.");
-        "labels" Pairs, Honoured("Host labels of Traefik can [become routes](#dockers-socket). Other labels are ignored.");
+        "pull_policy" Text, Honoured("`missing` and `never` keep the image that was last pulled or deployed. Without one, `never` needs a [local image](compose-images.md#local-images). Any policy except `build` and `never` pulls `image` instead of building it.");
+        "labels" Pairs, Honoured("Host labels of Traefik can [become routes](compose-volumes.md#dockers-socket). Other labels are ignored.");
         "logging" Map(No), SAME;
         "x-mill" Any, Honoured("See [The `x-mill` extension](#the-x-mill-extension).");
         "develop" Any, Ignored;
@@ -142,7 +142,7 @@ pub(crate) const KEYS: &[Key] = keys! {
         "mem_swappiness memswap_limit oom_kill_disable oom_score_adj" Text,
             Warning("Mill allocates memory by limits and reservations", "use `mem_limit` and `mem_reservation`");
         "blkio_config" Any, Warning("Mill doesn't limit disk I/O", REMOVE);
-        "pre_start post_start pre_stop" Maps(No), Honoured("See [Hooks](#hooks).");
+        "pre_start post_start pre_stop" Maps(No), Honoured("See [Hooks](compose-services.md#hooks).");
         "pid ipc" Text,
             Error("containers can't share these namespaces with each other", "run both programs in one container"), unless ["host", "private", "shareable"];
         "uts cgroup" Text, Error("these namespace modes can't be changed", "remove it, or run the program on the node itself"), unless ["private"];
@@ -178,9 +178,9 @@ pub(crate) const KEYS: &[Key] = keys! {
         "format" Choice(&["raw"]), SAME;
     }
     "services.depends_on" {
-        "condition" Choice(&["service_started", "service_healthy", "service_completed_successfully"]), Honoured("See [Start order](#start-order).");
+        "condition" Choice(&["service_started", "service_healthy", "service_completed_successfully"]), Honoured("See [Start order](compose-services.md#start-order).");
         "required" Flag, SAME;
-        "restart" Flag, Honoured("See [Start order](#start-order).");
+        "restart" Flag, Honoured("See [Start order](compose-services.md#start-order).");
     }
     "services.healthcheck" {
         "test" Test, SAME;
