@@ -11,7 +11,7 @@ use thiserror::Error;
 pub(crate) enum AccountError {
     #[error(transparent)]
     Missing(DataRefusal),
-    #[error("the provider's token can't be opened")]
+    #[error("the provider's token can't be decrypted")]
     Token(#[from] SealError),
 }
 

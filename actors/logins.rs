@@ -20,7 +20,7 @@ pub(crate) fn teach(images: &impl Images, seal: &impl Seal, cluster: &Cluster) {
     let login = |(host, login): (&RegistryHost, &RegistryLogin)| {
         let opened = seal.open(&label(host), &login.sealed);
         let password = opened.map_err(|error| {
-            tracing::error!(%host, %error, "the registry's password can't be opened: it is asked without a login");
+            tracing::error!(%host, %error, "the registry's password can't be decrypted; continuing without credentials");
         });
         let password = String::from_utf8(password.ok()?.expose().clone()).ok()?;
         Some((host.to_string(), Login { user: login.user.clone(), password }))

@@ -54,7 +54,7 @@ impl Reconciler {
             Err(error) => {
                 let why = Crash::from(error).to_string();
                 if self.trouble.as_ref() != Some(&why) {
-                    warn!(why, "the mesh isn't as it should be; another attempt follows");
+                    warn!(why, "failed to reconcile the mesh; retrying");
                 }
                 self.trouble = Some(why);
                 self.failures = self.failures.saturating_add(1);

@@ -98,7 +98,7 @@ impl<D: Drivers> Agent<D> {
                 let name = ContainerName { alloc, incarnation };
                 match home.drivers.containers().remove(&name).await {
                     Ok(()) => {
-                        info!(container = %name, "removed what belonged to nothing");
+                        info!(container = %name, "removed an orphaned container");
                         let _ = home.streams.tell(OutputEvent::Ended { name });
                     }
                     Err(error) => warn!(container = %name, %error, "a leftover can't be removed"),
@@ -107,12 +107,12 @@ impl<D: Drivers> Agent<D> {
             // After the containers that may use them.
             for alloc in volumes {
                 match home.drivers.scratch().remove(&alloc).await {
-                    Ok(()) => info!(%alloc, "removed ephemeral volumes of no alloc"),
+                    Ok(()) => info!(%alloc, "removed orphaned ephemeral volumes"),
                     Err(error) => warn!(%alloc, %error, "ephemeral volumes can't be removed"),
                 }
             }
             for alloc in records {
-                info!(%alloc, "removed a record of no alloc");
+                info!(%alloc, "removed an orphaned alloc record");
                 let _ = home.streams.tell(OutputEvent::Forget { alloc: alloc.clone() });
                 if let Err(error) = home.drivers.records().remove(&alloc).await {
                     warn!(%alloc, %error, "a record can't be removed");

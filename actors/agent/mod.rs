@@ -253,7 +253,7 @@ impl<D: Drivers> Agent<D> {
             };
             let (effect, ports) = self.node.restore(&record, &boot);
             if let Err(error) = ports {
-                warn!(%alloc, %error, "mapped ports of an alloc can't be held");
+                warn!(%alloc, %error, "mapped ports of an alloc can't be reserved");
             }
             self.carry_out(ctx, effect)?;
             allocs = allocs.saturating_add(1);
@@ -334,7 +334,7 @@ impl<D: Drivers> Agent<D> {
         match self.home.drivers.sockets().taken(&pool).await {
             Ok(taken) => taken,
             Err(error) => {
-                warn!(%error, "it isn't known which mapped ports other programs hold");
+                warn!(%error, "failed to find which mapped ports other programs use");
                 BTreeSet::new()
             }
         }

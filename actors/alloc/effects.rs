@@ -88,8 +88,8 @@ impl<D: Drivers> Alloc<D> {
         let alloc = &record.status.id;
         let failure = |error: &dyn std::error::Error| {
             let error = error_chain(error);
-            warn!(%alloc, error, "the alloc's record can't be kept");
-            Failure::Runtime { detail: format!("its record can't be kept: {error}") }
+            warn!(%alloc, error, "the alloc's record can't be saved");
+            Failure::Runtime { detail: format!("its record can't be saved: {error}") }
         };
         let bytes = record.encode().map_err(|error| failure(&error))?;
         let records = self.home.drivers.records();
@@ -98,7 +98,7 @@ impl<D: Drivers> Alloc<D> {
         let Some(end) = record.end_to_mark() else { return Err(failure) };
         records.mark_over(alloc, end).await.map_err(|error| {
             let error = error_chain(&error);
-            warn!(%alloc, error, "the alloc's end can't be marked; it is told when it can");
+            warn!(%alloc, error, "failed to mark the alloc as ended; its exit is reported once that succeeds");
             failure
         })
     }
@@ -326,7 +326,7 @@ impl<D: Drivers> Alloc<D> {
         let kill = async move {
             match containers.signal(&name, Signal::KILL).await {
                 Err(error) if !error.is_not_found() => {
-                    warn!(container = %name, %error, "failed to kill, another attempt follows");
+                    warn!(container = %name, %error, "failed to kill; retrying");
                 }
                 _ => {}
             }
@@ -346,10 +346,10 @@ impl<D: Drivers> Alloc<D> {
                     return Input::Removed { incarnation };
                 }
                 Ok(Err(error)) => {
-                    warn!(container = %name, %error, "failed to remove, another attempt follows");
+                    warn!(container = %name, %error, "failed to remove; retrying");
                 }
                 Err(_) => {
-                    warn!(container = %name, ?deadline, "removing takes too long, another attempt follows");
+                    warn!(container = %name, ?deadline, "removing takes too long; retrying");
                 }
             }
             Input::RemoveFailed { incarnation }
@@ -368,10 +368,10 @@ impl<D: Drivers> Alloc<D> {
                 Ok(Ok(())) => return Input::Cleared,
                 Ok(Err(error)) => {
                     let error = error_chain(&error);
-                    warn!(%alloc, error, "ephemeral volumes can't be removed, another attempt follows");
+                    warn!(%alloc, error, "ephemeral volumes can't be removed; retrying");
                 }
                 Err(_) => {
-                    warn!(%alloc, ?deadline, "removing volumes takes too long, another attempt follows");
+                    warn!(%alloc, ?deadline, "removing volumes takes too long; retrying");
                 }
             }
             Input::ClearFailed
@@ -399,7 +399,7 @@ impl<D: Drivers> Alloc<D> {
         match self.home.drivers.containers().limit_cpu(&name, cpu).await {
             Err(error) if !error.is_not_found() => {
                 let error = error_chain(&error);
-                warn!(container = %name, error, "the container's processor time isn't limited to its own");
+                warn!(container = %name, error, "failed to apply the container's CPU limit");
             }
             _ => {}
         }
@@ -447,7 +447,7 @@ async fn survived_kills(
 }
 
 fn unwanted() -> Failure {
-    Failure::Runtime { detail: "it isn't wanted any more".to_owned() }
+    Failure::Runtime { detail: "the alloc is no longer needed".to_owned() }
 }
 
 /// A removal kills first and waits for that: twice what one call of the runtime may take.

@@ -28,7 +28,7 @@ pub(super) enum LaunchError {
     Volume { name: String, source: VolumeError },
     #[error("volume `{name}` can't be created: {cause}")]
     NotCreated { name: String, cause: String },
-    #[error("the place for what it writes outside of its volumes can't be made")]
+    #[error("its writable layer can't be created")]
     Layer(#[source] VolumeError),
     #[error("the build cache can't be opened")]
     BuildCache(#[source] std::sync::Arc<std::io::Error>),

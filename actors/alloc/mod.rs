@@ -251,7 +251,7 @@ async fn revive<D: Drivers>(
         Ok(Some(record)) => Ok((AllocStateMachine::restore(record, timings, now).with_boot(boot), true)),
         Ok(None) => Ok((anew(timings).with_boot(boot), false)),
         Err(RecordUnavailable::Damaged(error)) => {
-            warn!(%alloc, error, "the record can't be read; what runs of this alloc is replaced, if it isn't a task");
+            warn!(%alloc, error, "the alloc's record can't be read; its container is replaced, unless it is a task");
             Ok((anew(timings).with_unread_record().with_boot(boot), false))
         }
         Err(RecordUnavailable::NotNow(crash)) => Err(crash),
@@ -310,7 +310,7 @@ impl<D: Drivers> Alloc<D> {
                 // Nothing can be decided before it is known what runs.
                 self.looked = self.looked.saturating_add(1);
                 let pause = ctx.timings().runtime_delay(self.looked);
-                info!(alloc = %self.alloc(), %error, ?pause, "the runtime can't say what runs, asking again");
+                info!(alloc = %self.alloc(), %error, ?pause, "failed to get the container state from the runtime; retrying");
                 self.look_again = Some(ctx.send_after(pause, Msg::LookAgain));
                 match self.looked {
                     0..=LOOKS_UNTOLD => Ok(()),

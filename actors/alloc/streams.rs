@@ -70,7 +70,7 @@ pub(super) async fn open(
         // The actor is restarting, which is no fault of the container.
         attempts = attempts.saturating_add(1);
         if attempts > mill_model::limits::ACTOR_CRASHES_MAX {
-            return Err(failure("no actor is there to do it".to_owned()));
+            return Err(failure("the log capture actor is unavailable".to_owned()));
         }
         tokio::time::sleep(timings.actor_delay(attempts)).await;
     }

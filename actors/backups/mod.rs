@@ -90,8 +90,10 @@ impl<C: Clock + Clone> Actor for Backups<C> {
                 self.look(ctx);
             }
             Msg::Look if self.writing.is_some() => {
-                warn!("a backup takes long");
-                self.args.trouble.send_replace(Some("it takes long: does the disk answer?".to_owned()));
+                warn!("a backup is slow");
+                self.args
+                    .trouble
+                    .send_replace(Some("the backup is slow: check that the disk responds".to_owned()));
             }
             Msg::Look => self.look(ctx),
             Msg::Written(written) => self.written(ctx, written?),

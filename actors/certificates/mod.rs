@@ -161,7 +161,7 @@ impl<O: NodeDrivers> Certificates<O> {
                 }
                 Err(error) => {
                     let reason = error_chain(&error);
-                    warn!(host, reason, "no certificate; another attempt follows");
+                    warn!(host, reason, "no certificate; retrying");
                     let now = args.outside.drivers().clock().now();
                     let failure = failure(&latest, &host, cut(reason, ORDER_REASON_CHARS_MAX), now, &timings);
                     finished(&cluster, &host, Err(failure))
@@ -250,7 +250,7 @@ impl<O: NodeDrivers> Args<O> {
                 info!(
                     host,
                     error = error_chain(&error),
-                    "the issuer doesn't say when to renew; the time stays"
+                    "the issuer gave no renewal time; keeping the current one"
                 );
                 return timings.certificate_round;
             }

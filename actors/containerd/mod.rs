@@ -59,7 +59,7 @@ impl Actor for Containerd {
                 self.keeping = None;
                 self.later = ctx.send_after(ctx.timings().collect_every, Msg::Later);
                 if let Err(error) = result? {
-                    warn!(%error, "what containerd says can't be kept small");
+                    warn!(%error, "failed to trim containerd's log");
                 }
             }
         }

@@ -103,7 +103,7 @@ impl<D: Drivers> Actor for Datapath<D> {
                 let error = mill_drivers::error_chain(&error?);
                 warn!(
                     error,
-                    "new ports, new containers of Docker and changes of the firewall aren't followed; another attempt follows"
+                    "failed to watch for new ports, Docker containers and firewall changes; retrying"
                 );
             }
         }
@@ -172,10 +172,10 @@ impl<D> Datapath<D> {
         match seen {
             Ok(seen) => {
                 for mended in &seen.mended {
-                    info!(%mended, "put right for mapped ports");
+                    info!(%mended, "repaired the port mapping setup");
                 }
                 for container in &seen.put {
-                    warn!(%container, "its ports weren't mapped any more; they are again");
+                    warn!(%container, "restored a container's port mappings");
                 }
                 for container in &seen.removed {
                     info!(%container, "removed mapped ports of a container that is gone");
@@ -188,7 +188,7 @@ impl<D> Datapath<D> {
             }
             Err(error) => {
                 let error = mill_drivers::error_chain(&error);
-                warn!(error, "mapped ports can't be looked after; what is mapped stays so");
+                warn!(error, "failed to reconcile mapped ports; existing mappings are unchanged");
                 self.trouble = Some(error);
                 false
             }

@@ -113,25 +113,25 @@ pub(super) fn forbidden(caller: &Caller, access: Access, project: Option<&Projec
     let error = ApiError::new(Code::Forbidden, format!("token `{name}` may not do this"));
     let elsewhere = project.filter(|project| !role.sees(project));
     let error = match elsewhere {
-        Some(project) => error.because(format!("its role is {role}, and this is about `{project}`")),
+        Some(project) => error.because(format!("its role is {role}, and the request is for `{project}`")),
         None => error.because(format!("its role is {role}, and {what} is for {}", access.who())),
     };
     error.hint(match (access, project) {
         (Access::See | Access::Deploy, Some(project)) => {
-            format!("ask an admin for one that may: `mill token create --role deployer --project {project}`")
+            format!("ask an admin for a token with this permission: `mill token create --role deployer --project {project}`")
         }
         (Access::Deploy | Access::DeployAll, _) => {
-            "ask an admin for one that may: `mill token create --role deployer`".to_owned()
+            "ask an admin for a token with this permission: `mill token create --role deployer`".to_owned()
         }
         (Access::See | Access::SeeAll, _) => {
-            "ask an admin for one that may: `mill token create --role viewer`".to_owned()
+            "ask an admin for a token with this permission: `mill token create --role viewer`".to_owned()
         }
         (Access::Metrics, _) => {
-            "ask an admin for one that may: `mill token create --role metrics`".to_owned()
+            "ask an admin for a token with this permission: `mill token create --role metrics`".to_owned()
         }
-        (Access::Join, _) => "an admin makes one that may: `mill token create --join`".to_owned(),
+        (Access::Join, _) => "an admin can create a join token: `mill token create --join`".to_owned(),
         (Access::Admin | Access::Local | Access::Public, _) => {
-            "ask an admin; `mill token create --role admin`, as root on a node, makes one".to_owned()
+            "ask an admin, or run `mill token create --role admin` as root on a node".to_owned()
         }
     })
 }

@@ -28,7 +28,7 @@ pub(super) fn project<'a>(
     cluster.projects.get(name).ok_or_else(|| {
         let similar = closest(name.as_str(), cluster.projects.keys().map(ToString::to_string));
         let hint = match similar.as_slice() {
-            [] => "`mill services` lists what there is".to_owned(),
+            [] => "`mill services` lists the services".to_owned(),
             similar => format!("did you mean `{}`?", similar.join("` or `")),
         };
         ApiError::new(Code::NotFound, format!("there is no project `{name}`")).hint(hint)
@@ -45,7 +45,7 @@ pub(super) fn task(view: &View<'_>, id: &AllocId) -> Result<Task, ApiError> {
 
 pub(super) fn no_such_task(name: &str) -> ApiError {
     ApiError::new(Code::NotFound, format!("there is no task `{name}`"))
-        .because("it never was, or it ended so long ago that it is forgotten")
+        .because("it never existed, or its record has expired")
         .hint("`mill ps --all` lists the tasks")
 }
 
@@ -53,7 +53,7 @@ pub(super) fn no_such_task(name: &str) -> ApiError {
 pub(super) fn no_such_workload(view: &View<'_>, workload: &Workload) -> ApiError {
     let hint = match view.known().workload(&workload.to_string()) {
         Err(error) => error.hint(),
-        Ok(_) => "`mill services` lists what there is".to_owned(),
+        Ok(_) => "`mill services` lists the services".to_owned(),
     };
     ApiError::new(Code::NotFound, format!("there is no service or task `{workload}`")).hint(hint)
 }

@@ -184,7 +184,7 @@ impl<B: Backend> Http<B> {
 
     fn ended(&self, ended: Result<(), TaskPanicked>) -> Crash {
         match ended {
-            Ok(()) => Crash::because("a listener ended by itself"),
+            Ok(()) => Crash::because("a listener stopped unexpectedly"),
             Err(panicked) => panicked.into(),
         }
     }
@@ -197,7 +197,7 @@ impl<B: Backend> Http<B> {
         self.open.close();
         let patience = ctx.timings().shutdown_deadline / 2;
         if tokio::time::timeout(patience, self.open.wait()).await.is_err() {
-            tracing::warn!(?patience, "open requests are cut");
+            tracing::warn!(?patience, "aborting open requests");
         }
         if let Err(error) = std::fs::remove_file(&self.socket) {
             tracing::warn!(%error, "socket not removed");

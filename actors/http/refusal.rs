@@ -28,7 +28,7 @@ pub(super) fn response(error: &ApiError) -> Response {
 
 pub(super) fn no_such_deploy(id: DeployId) -> ApiError {
     ApiError::new(Code::NotFound, format!("there is no deploy #{id}"))
-        .because("it never was, or its project's history has grown past it")
+        .because("it never existed, or was pruned from its project's history")
         .hint("`mill history PROJECT` lists a project's deploys")
 }
 
@@ -49,7 +49,7 @@ pub(super) fn not_proposed(error: ProposeError) -> ApiError {
     let (code, hint) = match error {
         ProposeError::Rejected(rejected) => return rejected_write(&rejected),
         ProposeError::NotLeader { leader: Some(_) } => {
-            (Code::Unavailable, "ask the node that leads: `mill status` names it")
+            (Code::Unavailable, "send the request to the leader: `mill status` shows it")
         }
         ProposeError::NotLeader { leader: None } => {
             (Code::Unavailable, "the cluster has no leader at the moment: try again in a few seconds")
@@ -60,7 +60,7 @@ pub(super) fn not_proposed(error: ProposeError) -> ApiError {
         }
         ProposeError::Overloaded => (Code::Overloaded, "nothing was written: try again in a moment"),
         ProposeError::TooLong { .. } => {
-            (Code::TooLarge, "cut the project in two: each has a config of its own")
+            (Code::TooLarge, "split the project in two, each with its own config")
         }
         ProposeError::Uncertain => {
             (Code::Deadline, "`mill status` and `mill events` show whether it was done")
@@ -81,7 +81,7 @@ pub(super) fn not_proposed(error: ProposeError) -> ApiError {
 pub(super) fn key_replaced() -> ApiError {
     ApiError::new(Code::Unavailable, "this node doesn't use the cluster's new key yet")
         .because("the key was replaced, as it is after a node was removed")
-        .hint("try again in a moment, or on another node; `mill doctor` on this one may say more")
+        .hint("try again in a moment, or on another node; run `mill doctor` on this node for details")
 }
 
 /// Says which trouble of the log's is behind a refusal.
@@ -89,14 +89,14 @@ pub(super) fn in_trouble(refused: ApiError, trouble: &str) -> ApiError {
     let reason =
         refused.reason.as_ref().map_or_else(|| trouble.to_owned(), |why| format!("{why}: {trouble}"));
     refused.because(reason).hint(
-        "what runs goes on; writes are taken as soon as the disk takes them again: `mill doctor` looks at it",
+        "containers keep running, and writes resume once the disk is writable; `mill doctor` checks the disk",
     )
 }
 
 /// The hint for commands that only the leader itself proposes, or nothing does.
-const LEADERS_OWN: &str = "`mill status` shows how things stand; try again if it still makes sense";
+const LEADERS_OWN: &str = "check `mill status`, and try again if needed";
 
-const SERVICES: &str = "`mill services` lists what there is";
+const SERVICES: &str = "`mill services` lists the services";
 
 /// A command that the state machine refused.
 #[expect(clippy::too_many_lines, reason = "a table, in which each refusal stands once")]
@@ -105,7 +105,7 @@ pub(super) fn rejected_write(rejected: &Rejected) -> ApiError {
     let plain = |code, hint: &str| ApiError::new(code, said.clone()).hint(hint);
     match rejected {
         Rejected::AlreadyBootstrapped => plain(Code::Conflict, "`mill status` shows this node's cluster"),
-        Rejected::NotBootstrapped => plain(Code::Unavailable, "`mill init` makes a cluster of this node"),
+        Rejected::NotBootstrapped => plain(Code::Unavailable, "`mill init` creates a cluster on this node"),
         Rejected::NoSuchNode(_)
         | Rejected::NameTaken(_)
         | Rejected::AddressTaken { .. }
@@ -120,8 +120,12 @@ pub(super) fn rejected_write(rejected: &Rejected) -> ApiError {
         | Rejected::DeployUnderWay(_)
         | Rejected::TooManyDeploys => about_deploy(rejected),
         Rejected::ProjectChanged(_) => plain(Code::Outdated, "nothing was changed: run the command again"),
-        Rejected::KindChanged(_) => plain(Code::Conflict, "deploy without it first, then again with it"),
-        Rejected::ProjectInUse(_) => plain(Code::Conflict, "`mill allocs --all` shows what hasn't ended"),
+        Rejected::KindChanged(_) => {
+            plain(Code::Conflict, "deploy without the service first, then deploy again with the task")
+        }
+        Rejected::ProjectInUse(_) => {
+            plain(Code::Conflict, "`mill allocs --all` shows the allocs that are still active")
+        }
         Rejected::NoSuchSecret(_)
         | Rejected::SecretGone(_)
         | Rejected::SecretChanged(_)
@@ -155,8 +159,8 @@ pub(super) fn rejected_write(rejected: &Rejected) -> ApiError {
         }
         Rejected::Data(refusal) => super::resources::transfers::refused(refusal),
         Rejected::Quota(error) => over_quota(error),
-        Rejected::TooManyReceivers => plain(Code::Conflict, "`mill notify remove` makes room"),
-        Rejected::NoSuchReceiver(_) => plain(Code::NotFound, "`mill notify list` shows those that there are"),
+        Rejected::TooManyReceivers => plain(Code::Conflict, "remove a receiver with `mill notify remove`"),
+        Rejected::NoSuchReceiver(_) => plain(Code::NotFound, "`mill notify list` lists the receivers"),
         Rejected::KeyReused => key_reused(said),
         Rejected::KeyReplaced => key_replaced(),
         Rejected::KeysChanged | Rejected::IssuerReplaced => plain(Code::Unavailable, "try again in a moment"),
@@ -192,14 +196,14 @@ fn over_quota(error: &QuotaError) -> ApiError {
 }
 
 fn defect(said: String) -> ApiError {
-    ApiError::new(Code::Crashed, said).hint("nothing was changed; this is a defect of Mill: please report it")
+    ApiError::new(Code::Crashed, said).hint("nothing was changed; this is a bug in Mill: please report it")
 }
 
 fn about_image(rejected: &Rejected) -> ApiError {
     let (code, hint) = match rejected {
         Rejected::NoSuchImage(_) => (Code::NotFound, "`mill image list` lists the images"),
         Rejected::ImageUsed { .. } => (Code::Conflict, "deploy another version first, or `mill down`"),
-        _ => (Code::Conflict, "`mill image delete` makes room"),
+        _ => (Code::Conflict, "delete unused images with `mill image delete`"),
     };
     ApiError::new(code, rejected.to_string()).hint(hint)
 }
@@ -208,27 +212,29 @@ fn about_deploy(rejected: &Rejected) -> ApiError {
     match rejected {
         Rejected::NoSuchDeploy(id) => no_such_deploy(*id),
         Rejected::DeployEnded(id) => ApiError::new(Code::Conflict, format!("deploy #{id} has ended"))
-            .because("only a deploy that waits or is under way can be called off")
-            .hint("`mill rollback PROJECT` brings the config before it back"),
-        Rejected::NoTrial(id) => ApiError::new(Code::Conflict, format!("deploy #{id} has gone on meanwhile"))
-            .hint(format!("`mill deploy --attach {id}` shows how it stands")),
+            .because("only a queued or running deploy can be cancelled")
+            .hint("`mill rollback PROJECT` restores the previous config"),
+        Rejected::NoTrial(id) => {
+            ApiError::new(Code::Conflict, format!("deploy #{id} is no longer at that step"))
+                .hint(format!("`mill deploy --attach {id}` shows its progress"))
+        }
         Rejected::DeployUnderWay(id) => {
-            ApiError::new(Code::Conflict, format!("deploy #{id} of this project is under way or waits"))
-                .because("what it leads to isn't known before its end")
+            ApiError::new(Code::Conflict, format!("deploy #{id} of this project is queued or running"))
+                .because("the resulting config isn't known until that deploy finishes")
                 .hint(format!(
-                    "`mill deploy --attach {id}` waits for its end, `mill deploy --cancel {id}` calls it off"
+                    "`mill deploy --attach {id}` waits for it, `mill deploy --cancel {id}` cancels it"
                 ))
         }
         // Too many of them wait.
         _ => ApiError::new(Code::Overloaded, rejected.to_string())
-            .hint("wait for them, or let this one take the place of them all: `mill deploy --replace`"),
+            .hint("wait for them, or supersede them all with `mill deploy --replace`"),
     }
 }
 
 fn key_reused(said: String) -> ApiError {
     ApiError::new(Code::Conflict, said)
-        .because("a key stands for one request, for a day: to do it again, or something else, takes another")
-        .hint("nothing was changed; give each request a new random key, and the same to a repetition of it")
+        .because("a key identifies one request for 24 hours; a new request needs a new key")
+        .hint("nothing was changed; use a new random key for each request, and reuse it only for retries")
 }
 
 fn about_node(rejected: &Rejected) -> ApiError {
@@ -239,17 +245,14 @@ fn about_node(rejected: &Rejected) -> ApiError {
         Rejected::NameTaken(_) => plain(Code::Conflict, "give this node another name: `--name`"),
         Rejected::AddressTaken { .. } => plain(
             Code::Conflict,
-            "each machine has an address of its own: `--advertise`; if that node is gone, `mill remove` takes it out",
+            "give each machine its own address with `--advertise`; if that node is gone, remove it with `mill remove`",
         ),
         Rejected::LastPrimary(_) => {
             plain(Code::Conflict, "let another node join as a primary first, or keep this one")
         }
-        Rejected::TooManyLabels => plain(Code::Conflict, "take some away: `mill node label NODE NAME-`"),
+        Rejected::TooManyLabels => plain(Code::Conflict, "remove some labels: `mill node label NODE NAME-`"),
         // There is no room for another one.
-        _ => plain(
-            Code::Conflict,
-            "remove nodes that are gone: `mill nodes` shows them, `mill remove` does it",
-        ),
+        _ => plain(Code::Conflict, "remove nodes that are gone with `mill remove`; `mill nodes` lists them"),
     }
 }
 
@@ -259,20 +262,21 @@ fn about_secret(rejected: &Rejected) -> ApiError {
     match rejected {
         Rejected::NoSuchSecret(_) => plain(Code::NotFound, "`mill secret list` lists the secrets"),
         Rejected::SecretGone(pin) => ApiError::new(Code::Conflict, said.clone())
-            .because("it was deleted since, and nothing can be started without it")
-            .hint(format!("set it anew and deploy: `mill secret set {}`", pin.secret)),
+            .because("it was deleted, and containers that use it can't start")
+            .hint(format!("set it again and deploy: `mill secret set {}`", pin.secret)),
         Rejected::SecretChanged(_) => plain(Code::Conflict, "read its newest version, and try again"),
         Rejected::SecretOfAnother(_) => {
             plain(Code::Conflict, "a project uses its own secrets and shared ones: `mill secret list`")
         }
         Rejected::SecretUsed { users, .. } => ApiError::new(Code::Conflict, said.clone())
             .because(format!("it is used by {}", listed(users)))
-            .hint("take it out of their config and deploy; then nothing can be without it"),
-        Rejected::SecretSize { .. } => {
-            plain(Code::TooLarge, "a larger file belongs into an image or a volume")
-        }
+            .hint("remove the secret from their config and deploy first"),
+        Rejected::SecretSize { .. } => plain(Code::TooLarge, "put larger files in an image or a volume"),
         // There are too many of them, or they are too large.
-        _ => plain(Code::Conflict, "`mill secret list` shows them; `mill secret delete` makes room"),
+        _ => plain(
+            Code::Conflict,
+            "`mill secret list` lists the secrets; delete unused ones with `mill secret delete`",
+        ),
     }
 }
 
@@ -286,16 +290,16 @@ fn about_place(rejected: &Rejected) -> ApiError {
             "take the volume out of its config and deploy, or `mill undeploy` the project",
         ),
         Rejected::VolumeReplicas { .. } => {
-            plain(Code::Conflict, "keep one replica; or give each its own volume by `ephemeral=#true`, or all one node by `shared=#true`")
+            plain(Code::Conflict, "keep one replica, give each its own volume with `ephemeral=#true`, or share it on one node with `shared=#true`")
                 .because("a persistent volume has one writer unless it is shared")
         }
         Rejected::VolumesApart { .. } => plain(
             Code::Conflict,
-            "`mill volume list` shows their nodes, and `mill volume move VOLUME NODE` brings one to the other",
+            "`mill volume list` shows their nodes; put both on one node with `mill volume move VOLUME NODE`",
         ),
         Rejected::TooManyVolumes => plain(
             Code::Conflict,
-            "`mill volume list` shows those that nothing uses, `mill volume delete` removes them",
+            "`mill volume list` shows unused volumes, `mill volume delete` removes them",
         ),
         Rejected::ServicesFull { .. } => {
             plain(Code::Conflict, "remove unused services: `mill services` lists them")
@@ -315,8 +319,8 @@ fn about_place(rejected: &Rejected) -> ApiError {
  Rejected::PortTaken { .. } | Rejected::TooManyPorts { .. } => {
             plain(Code::Conflict, "`mill routes` lists the ports that are taken")
         }
-        Rejected::TooManyCertificates => plain(Code::Conflict, "`mill cert remove` makes room"),
-        Rejected::NoSuchCertificate(_) => plain(Code::NotFound, "`mill cert list` shows those of your own"),
+        Rejected::TooManyCertificates => plain(Code::Conflict, "remove unused certificates with `mill cert remove`"),
+        Rejected::NoSuchCertificate(_) => plain(Code::NotFound, "`mill cert list` shows the custom certificates"),
         // Only the leader places replicas.
         _ => plain(Code::Conflict, "`mill volume list` shows where each volume is"),
     }
@@ -327,12 +331,13 @@ fn about_task(rejected: &Rejected) -> ApiError {
     let plain = |code, hint: &str| ApiError::new(code, said.clone()).hint(hint);
     match rejected {
         Rejected::NotATask(_) => {
-            plain(Code::Conflict, "tasks and services share one set of names: give it another, with `--name`")
+            plain(Code::Conflict, "a task can't have the name of a service: choose another with `--name`")
         }
-        Rejected::Replica(_) => {
-            plain(Code::BadRequest, "`mill restart SERVICE` replaces it, `mill scale` has fewer of them")
-                .because("it would be started again at once")
-        }
+        Rejected::Replica(_) => plain(
+            Code::BadRequest,
+            "`mill restart SERVICE` replaces it, `mill scale` reduces the number of replicas",
+        )
+        .because("it would be started again at once"),
         Rejected::NoSuchTask(_) => plain(Code::NotFound, "`mill ps --all` lists the tasks"),
         // There are too many of them.
         _ => plain(Code::Overloaded, "wait for some of them to end, or kill them: `mill ps` lists them"),
@@ -344,32 +349,33 @@ fn about_access(rejected: &Rejected) -> ApiError {
     let plain = |code, hint: &str| ApiError::new(code, said.clone()).hint(hint);
     match rejected {
         Rejected::TokenNameTaken(_) => {
-            plain(Code::Conflict, "give this one another name; `mill token list` shows those that there are")
+            plain(Code::Conflict, "choose another name; `mill token list` lists the tokens")
         }
-        Rejected::TokenExists => plain(Code::Conflict, "nothing was made: try again"),
-        Rejected::TooManyTokens => plain(
-            Code::Conflict,
-            "revoke unused ones: `mill token list` shows when each was last used",
-        ),
-        Rejected::NoSuchToken(_) => plain(Code::NotFound, "`mill token list` shows those that there are"),
+        Rejected::TokenExists => plain(Code::Conflict, "no token was created: try again"),
+        Rejected::TooManyTokens => {
+            plain(Code::Conflict, "revoke unused ones: `mill token list` shows when each was last used")
+        }
+        Rejected::NoSuchToken(_) => plain(Code::NotFound, "`mill token list` lists the tokens"),
         Rejected::JoinTokenUsedUp(_) => ApiError::new(Code::Conflict, said.clone())
-            .because("it has admitted as many machines as it was made for")
-            .hint("an admin makes another: `mill token create --join`"),
+            .because("the token has reached its maximum number of uses")
+            .hint("an admin can create another: `mill token create --join`"),
         Rejected::LastAdmin(name) => plain(
             Code::Conflict,
             &format!(
-                "make another one first, or revoke it as root on a node, where another can be made: `mill token revoke {name}`"
+                "create another admin token first, or run this as root on a node: `mill token revoke {name}`"
             ),
         )
         .because("without it no token could be made or revoked over the network"),
-        Rejected::CaRetiring(until) => ApiError::new(Code::Conflict, "the cluster's CA was changed lately")
-            .because(format!("the one before it is trusted until {until}, and two at a time are enough"))
+        Rejected::CaRetiring(until) => ApiError::new(Code::Conflict, "the cluster's CA was rotated recently")
+            .because(format!(
+                "the previous CA is trusted until {until}, and at most two can be trusted at a time"
+            ))
             .hint("wait until then; `mill cert list` shows both"),
         Rejected::TooManyRegistries => {
-            plain(Code::Conflict, "forget those that nothing is pulled from: `mill registry list`")
+            plain(Code::Conflict, "log out of unused registries: `mill registry list` lists them")
         }
         // There are no such credentials.
-        _ => plain(Code::NotFound, "`mill registry list` shows those that it has credentials for"),
+        _ => plain(Code::NotFound, "`mill registry list` lists the registries with credentials"),
     }
 }
 

@@ -107,7 +107,7 @@ impl<B: 'static> Router<B> {
     pub(super) async fn handle(&self, route: &Route, call: Call<B>, body: &[u8]) -> Answer<Response> {
         let handler = self.0.get(&(route.method, route.path)).ok_or_else(|| {
             ApiError::new(Code::Crashed, "the route has no handler")
-                .hint("this is a defect of Mill: please report it")
+                .hint("this is a bug in Mill: please report it")
         })?;
         let mut response = handler(call, body)?.await?;
         if route.is_secret {
@@ -125,14 +125,13 @@ impl<B: 'static> Router<B> {
 fn names<P: PathNames>(route: &Route, head: &Parts) -> Answer<P> {
     let segments = route.names_in(head.uri.path()).into_iter().flatten().map(|(_, segment)| segment);
     P::read(&segments.collect::<Vec<_>>())
-        .map_err(|why| ApiError::new(Code::BadRequest, "the path names nothing that can exist").because(why))
+        .map_err(|why| ApiError::new(Code::BadRequest, "invalid name in the path").because(why))
 }
 
 fn input<I: Payload>(route: &Route, head: &Parts, body: &[u8]) -> Answer<I> {
     if route.takes_query() {
         return Query::try_from_uri(&head.uri).map(|Query(query)| query).map_err(|rejection| {
-            ApiError::new(Code::BadRequest, "the query isn't what this route takes")
-                .because(rejection.body_text())
+            ApiError::new(Code::BadRequest, "invalid query for this route").because(rejection.body_text())
         });
     }
     if route.input.is::<Octets>()
@@ -144,13 +143,13 @@ fn input<I: Payload>(route: &Route, head: &Parts, body: &[u8]) -> Answer<I> {
     serde_json::from_slice(if route.takes_body() { body } else { b"null" }).map_err(|error| {
         let (line, column) = (error.line(), error.column());
         let why = match route.is_secret {
-            true => format!(
-                "at line {line}, column {column}; what stands there isn't repeated, it may be a secret"
-            ),
+            true => {
+                format!("at line {line}, column {column}; the content isn't shown, as it may be a secret")
+            }
             false => error.to_string(),
         };
-        ApiError::new(Code::BadRequest, "the request's body isn't what this route takes")
+        ApiError::new(Code::BadRequest, "invalid request body for this route")
             .because(why)
-            .hint("a body is JSON; `mill --help` sends the right one")
+            .hint("the body must be JSON; `mill --help` lists the commands that send it for you")
     })
 }

@@ -117,12 +117,12 @@ impl<B: Backend> Inner<B> {
         if up.len() >= needed || away.is_empty() {
             return refused;
         }
-        let reason = format!("{needed} of {} voters are needed, and up are {}", voters.len(), up.join(", "));
+        let reason = format!("{needed} of {} voters are needed; voters up: {}", voters.len(), up.join(", "));
         match refused.code {
-            Code::Unavailable => ApiError::new(Code::Unavailable, "the cluster can't change anything")
+            Code::Unavailable => ApiError::new(Code::Unavailable, "the cluster can't accept writes")
                 .because(reason)
                 .hint(format!(
-                    "start {} again; if that can't be, `mill recover` on a node that is left",
+                    "start {} again; if that isn't possible, run `mill recover` on a surviving node",
                     away.join(", ")
                 )),
             // A leader that was cut off may have written it. The hint says how to find out.
@@ -178,8 +178,10 @@ impl<B: Backend> Inner<B> {
         let there = published.wait_for(move |cluster| is_there(cluster));
         match tokio::time::timeout(self.timings.write_deadline, there).await {
             Ok(Ok(cluster)) => Ok(Arc::clone(&cluster)),
-            Ok(Err(_)) | Err(_) => Err(ApiError::new(Code::Deadline, "it was done and can't be read yet")
-                .hint("look again in a moment: it needn't be done again")),
+            Ok(Err(_)) | Err(_) => {
+                Err(ApiError::new(Code::Deadline, "the change was applied, but isn't visible yet")
+                    .hint("check again in a moment; there is no need to repeat it"))
+            }
         }
     }
 
@@ -190,11 +192,11 @@ impl<B: Backend> Inner<B> {
         command: impl FnMut() -> Result<Command, ApiError> + Send,
     ) -> Result<(Arc<Cluster>, DeployId), ApiError> {
         let CommandOutput::Deploy(id) = self.propose_sealed(caller, command).await? else {
-            return Err(ApiError::new(Code::Crashed, "the deploy was begun and has no number")
-                .hint("`mill history PROJECT` shows it; this is a defect of Mill: please report it"));
+            return Err(ApiError::new(Code::Crashed, "the deploy started but has no number")
+                .hint("`mill history PROJECT` shows it; this is a bug in Mill: please report it"));
         };
         let cluster = self.readable(|cluster| cluster.deploys.contains_key(&id)).await.map_err(|_| {
-            ApiError::new(Code::Deadline, format!("deploy #{id} was begun and can't be read yet"))
+            ApiError::new(Code::Deadline, format!("deploy #{id} has started, but isn't visible yet"))
                 .hint(format!("`mill deploy --attach {id}` follows it"))
         })?;
         Ok((cluster, id))

@@ -144,7 +144,7 @@ impl v1::blobs_server::Blobs for ImageCopies {
             .parse()
             .ok()
             .zip(digest.parse().ok())
-            .ok_or_else(|| Status::invalid_argument("this names no blob"))?;
+            .ok_or_else(|| Status::invalid_argument("invalid blob name"))?;
         let part = self
             .store
             .read(&project, &digest, offset)

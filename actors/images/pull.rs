@@ -105,7 +105,7 @@ impl<D: Drivers> Pull<D> {
                     && self.failed < limits::PULL_ATTEMPTS_MAX
                     && let Some(pause) = error.retry_delay(ctx.timings().pull_delay(self.failed))
                 {
-                    warn!(image = %self.args.image, %error, ?pause, "pull failed, another attempt follows");
+                    warn!(image = %self.args.image, %error, ?pause, "pull failed; retrying");
                     let shown = |progress: &mut Option<Progress>| {
                         progress.get_or_insert_default().trouble = Some(error.in_short());
                     };

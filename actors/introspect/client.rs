@@ -28,7 +28,7 @@ pub enum ReadError {
     #[error("the actors of the other process can't be read")]
     Call { source: Box<Status> },
     /// It answered in another version's words.
-    #[error("the other process's answer can't be understood")]
+    #[error("the other process sent an invalid response")]
     Unreadable {
         /// Reason why the answer is unreadable.
         source: UnreadableActor,

@@ -16,14 +16,14 @@ pub enum UnreadableActor {
     /// A status of another version.
     #[error("actor `{path}` has an unknown status: {status}")]
     Status { path: String, status: i32 },
-    #[error("actor `{path}` shows something unreadable")]
+    #[error("actor `{path}` reported an unreadable state")]
     Observed {
         path: String,
         /// Reason why the answer is unreadable.
         source: serde_json::Error,
     },
     /// No tree at all.
-    #[error("the answer holds no tree")]
+    #[error("the response has no actor tree")]
     Missing,
     /// More levels than any tree has.
     #[error("the tree has more than {DEPTH_MAX} levels")]

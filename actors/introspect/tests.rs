@@ -55,7 +55,10 @@ fn an_answer_of_another_version_is_refused_in_words() {
         from_wire(actor).unwrap_err().to_string()
     };
     assert_eq!(sent(|actor| actor.status = 99), "actor `daemon/x` has an unknown status: 99");
-    assert_eq!(sent(|actor| actor.observed_json = "{".into()), "actor `daemon/x` shows something unreadable");
+    assert_eq!(
+        sent(|actor| actor.observed_json = "{".into()),
+        "actor `daemon/x` reported an unreadable state"
+    );
     let mut deep = sample(vec![]);
     for _ in 0..40 {
         deep = sample(vec![deep]);

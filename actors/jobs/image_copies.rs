@@ -132,7 +132,7 @@ impl<O: NodeDrivers> CopyJob<O> {
             }
             match self.copies.copy_to(id, &self.copies.store).await {
                 Ok(()) => info!(image = %id, "copied an image"),
-                Err(error) => warn!(image = %id, %error, "an image can't be copied; another attempt follows"),
+                Err(error) => warn!(image = %id, %error, "an image can't be copied; retrying"),
             }
             self.report(id, image).await?;
         }
@@ -216,7 +216,7 @@ impl<O: NodeDrivers> CopyJob<O> {
         let rest = match outcome {
             Ok(()) => self.node.timings.backup_retry,
             Err(error) => {
-                warn!(%error, "an image can't be restored from the backup store; another attempt follows");
+                warn!(%error, "an image can't be restored from the backup store; retrying");
                 self.node.timings.backup_look
             }
         };

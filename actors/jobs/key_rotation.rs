@@ -75,7 +75,7 @@ fn reseal(seal: &impl Seal, cluster: &Cluster) -> Result<ResealedValues, Renewal
             Ok(value) => Ok(Some(seal.seal(label, &value)?)),
             Err(error) if error.is_about_key() => Err(error.into()),
             Err(error) => {
-                error!(%error, value = label, "no key decrypts this value: set it anew");
+                error!(%error, value = label, "no key decrypts this value: set it again");
                 Ok(Some(vec![]))
             }
         }

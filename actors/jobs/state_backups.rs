@@ -95,7 +95,8 @@ async fn save<O: NodeDrivers>(
     let last = history.latest_state().filter(|last| history.is_own(last));
     let at = last.map_or(at, |last| at.max(Timestamp(last.at.0 + 1)));
     let mut saved = save_state(node, cluster, &store, at).await?;
-    let snapshot = saved.snapshots.pop().ok_or_else(|| StoreError::failed("the store names no snapshot"))?;
+    let snapshot =
+        saved.snapshots.pop().ok_or_else(|| StoreError::failed("the store returned no snapshot"))?;
     let files: BTreeSet<_> = listed.damage.iter().chain(&saved.damage).collect();
     let damage = summarize(files.iter().map(ToString::to_string).chain(history.lost_backups()));
     if damage.is_some() && damage != status.saved.damage {

@@ -37,7 +37,7 @@ impl<O: NodeDrivers> NodeKeys<O> {
             Ok(false) => {}
             Err(error) => {
                 let why = std::error::Error::source(&error).map(ToString::to_string);
-                warn!(%error, why, "the cluster's new keys are not in use yet; another attempt follows");
+                warn!(%error, why, "the cluster's new keys are not in use yet; retrying");
                 self.look = Some(ctx.send_after(ctx.timings().certificate_look, Msg::LookAtCertificate));
             }
         }
@@ -70,7 +70,7 @@ impl<O: NodeDrivers> NodeKeys<O> {
             self.node.home.keep_next_ca(&next)?;
         }
         if self.node.home.adopt_ca(&cluster.ca_certificate)? {
-            info!("the cluster's CA is another");
+            info!("the cluster's CA has changed");
             if renew(&self.node)? == Renewal::NeedsPrimary {
                 self.request_certificate(ctx)?;
             }
@@ -86,9 +86,9 @@ pub(super) fn prepare_ca<O: NodeDrivers>(
 ) -> Result<Command, ApiError> {
     new_ca(node, until).map_err(|error| {
         let why = std::error::Error::source(&error).map_or_else(|| error.to_string(), ToString::to_string);
-        ApiError::new(Code::Unavailable, "no other CA can be made")
+        ApiError::new(Code::Unavailable, "failed to create a new CA")
             .because(why)
-            .hint("only a node that has the CA's key can; is its disk full?")
+            .hint("the node needs the CA's key; also check that its disk isn't full")
     })
 }
 

@@ -65,7 +65,7 @@ pub(super) fn show_renewed<O: NodeDrivers>(node: &MemberContext<O>, keys: &Keys)
         && let Err(error) = make_next_key(node)
     {
         let error = Crash::from(error);
-        warn!(%error, "the node keeps its key in the mesh; the next certificate brings another attempt");
+        warn!(%error, "failed to rotate the mesh key; retrying at the next certificate renewal");
     }
 }
 
@@ -86,7 +86,7 @@ pub(super) fn show<O: NodeDrivers>(node: &MemberContext<O>, keys: &Keys) {
     };
     if let Err(error) = node.outside.net().set_credentials(&credentials) {
         let why = std::error::Error::source(&error).map(ToString::to_string);
-        error!(%error, why, "other nodes won't believe this one");
+        error!(%error, why, "other nodes won't trust this node");
     }
     let name = node.identity.name.clone();
     let mut listen = node.settings.listen;

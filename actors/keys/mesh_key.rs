@@ -55,7 +55,7 @@ impl<O: NodeDrivers> NodeKeys<O> {
         if let Some(next) = next.filter(|_| self.may_use_next_key()) {
             MeshKeys::of(self.node.home.path()).keep_only(&next)?;
             self.node.channels.mesh_keys.send_replace(vec![next]);
-            info!(key = %next, "the node has another key in the mesh");
+            info!(key = %next, "the node's mesh key was rotated");
         }
         Ok(())
     }

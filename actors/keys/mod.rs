@@ -68,13 +68,13 @@ pub(crate) enum Msg {
 pub(crate) enum RenewalError {
     #[error("the node's keys can't be read or written")]
     Home(#[from] NodeDirectoryError),
-    #[error("no certificate can be made of the node's keys")]
+    #[error("failed to create a certificate from the node's keys")]
     Certificate(#[from] CertificateError),
     #[error("the node's certificate can't be read")]
     Validity(#[from] ValidityError),
-    #[error("the cluster's keys can't be sealed or opened")]
+    #[error("the cluster's keys can't be encrypted or decrypted")]
     Seal(#[from] SealError),
-    #[error("{node} hasn't said yet by which key it is known")]
+    #[error("{node} hasn't registered its key yet")]
     Unknown { node: NodeName },
 }
 
@@ -164,10 +164,10 @@ impl<O: NodeDrivers> NodeKeys<O> {
         });
         if let Err(error) = renewed {
             let why = std::error::Error::source(&error).map(ToString::to_string);
-            warn!(%error, why, "certificate not renewed; another attempt follows");
+            warn!(%error, why, "certificate not renewed; retrying");
         }
         if let Err(error) = self.forget_old_cluster_key() {
-            warn!(%error, "the cluster's old key isn't deleted yet; another attempt follows");
+            warn!(%error, "the cluster's old key isn't deleted yet; retrying");
         }
         self.look = Some(ctx.send_after(ctx.timings().certificate_look, Msg::LookAtCertificate));
     }

@@ -32,7 +32,7 @@ impl<O: NodeDrivers> Certificates for SigningService<O> {
     async fn sign(&self, request: Request<v1::SignRequest>) -> Result<Response<v1::SignResponse>, Status> {
         let Caller(caller) = Caller::of(&request)?;
         let key = TlsPublicKey::from_bytes(&request.get_ref().public_key);
-        let key = key.ok_or_else(|| Status::invalid_argument("this is no public key"))?;
+        let key = key.ok_or_else(|| Status::invalid_argument("invalid public key"))?;
         let cluster = self.0.cluster();
         let node = cluster.nodes.get(&caller);
         let node = node.ok_or_else(|| Status::unavailable(format!("node {caller} isn't known here yet")))?;

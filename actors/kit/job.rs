@@ -167,9 +167,9 @@ impl<J: Job> JobActor<J> {
         };
         if !matches!(previous, Some(Err(previous)) if previous.message == error.message) {
             if error.is_expected {
-                info!(error = error.message, "a background job has failed; another attempt follows");
+                info!(error = error.message, "a background job has failed; retrying");
             } else {
-                warn!(error = error.message, "a background job has failed; another attempt follows");
+                warn!(error = error.message, "a background job has failed; retrying");
             }
         }
         ctx.record_error(error.message.clone());

@@ -312,9 +312,9 @@ impl<A: Actor> Supervisor<A> {
         let crash = match end {
             Some(RunEnd::ByHand) => return Next::Now,
             Some(RunEnd::Stopped) if self.restart != Restart::Always => return Next::Finish,
-            Some(RunEnd::Stopped) => Crash::because("it stopped, and mustn't"),
+            Some(RunEnd::Stopped) => Crash::because("it stopped unexpectedly"),
             Some(RunEnd::Crashed(crash)) => crash,
-            None => Crash::because("it ended without a word"),
+            None => Crash::because("it exited without a reason"),
         };
         if let Some(first) = self.first.take() {
             let _ = first.send(Err(crash));

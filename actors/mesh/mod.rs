@@ -111,7 +111,7 @@ impl<M: Driver> Actor for Mesh<M> {
 
     async fn start(ctx: &ActorContext<Self>, args: Args<M>) -> Result<Self, Crash> {
         let kind = args.mesh.kind().await?;
-        info!(%kind, "the mesh is carried");
+        info!(%kind, "mesh backend selected");
         ctx.watch(args.published.known.subscribe(), || Msg::Changed);
         ctx.watch(args.keys.clone(), || Msg::Look);
         let wanted = Arc::new(wanted(&args, ctx.timings())?);
@@ -200,7 +200,7 @@ impl<M: Driver> Mesh<M> {
         match paths {
             Ok(paths) => {
                 for (node, mtu) in paths.iter().filter(|(node, mtu)| self.mtus.get(*node) != Some(*mtu)) {
-                    info!(%node, mtu, "the path to a node takes no full packets; it is sent smaller ones");
+                    info!(%node, mtu, "the path to a node drops full-size packets; lowering its MTU");
                 }
                 self.mtus = paths;
             }

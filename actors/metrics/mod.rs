@@ -118,8 +118,8 @@ impl<D: Drivers> Metrics<D> {
             // What can't be measured any more isn't shown as if it were.
             Err(error) => {
                 match self.failed {
-                    0 => warn!(%error, "it can't be measured what containers use"),
-                    _ => debug!(%error, "it can't be measured what containers use"),
+                    0 => warn!(%error, "failed to measure the containers' resource usage"),
+                    _ => debug!(%error, "failed to measure the containers' resource usage"),
                 }
                 self.failed = self.failed.saturating_add(1);
                 self.last = None;

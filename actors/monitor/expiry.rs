@@ -47,7 +47,7 @@ pub(crate) fn warnings(cluster: &Cluster, now: Timestamp) -> Vec<Warning> {
     }
     for (end, ids) in by_old_ca {
         let detail = format!(
-            " at {end}, with the earlier CA that made it, unless it is in a context that is used until then (ID {})",
+            " at {end}, with the previous CA that issued it, unless it is used from a context before then (ID {})",
             ids.join(", ")
         );
         all.push(Warning::new(Alarm::TokenExpires, &format!("CA until {end}"), detail));

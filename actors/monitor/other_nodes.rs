@@ -74,6 +74,6 @@ impl<B: Backend> Observer<B> {
         let name = self.view(&self.cluster()).node_name(node);
         ApiError::new(Code::Unavailable, format!("{name} doesn't answer"))
             .because(why)
-            .hint("only that node can tell; `mill nodes` shows whether it is there")
+            .hint("only that node has this information; `mill nodes` shows whether it is up")
     }
 }

@@ -123,7 +123,8 @@ impl<O: NodeDrivers> Backend for NodeBackend<O> {
 
     fn draw(&self, bytes: &mut [u8]) -> Result<(), ApiError> {
         self.outside.random().fill(bytes).map_err(|error| {
-            ApiError::new(Code::Unavailable, "the system gives no random bytes").because(error.to_string())
+            ApiError::new(Code::Unavailable, "failed to get random bytes from the system")
+                .because(error.to_string())
         })
     }
 
@@ -184,9 +185,9 @@ impl<O: NodeDrivers> Backend for NodeBackend<O> {
 
     fn shared(&self) -> Result<ClusterKeys, ApiError> {
         self.home.keys().map(|keys| keys.shared()).map_err(|error| {
-            ApiError::new(Code::Unavailable, "this node can't take others in")
+            ApiError::new(Code::Unavailable, "this node can't admit new nodes")
                 .because(error.to_string())
-                .hint("let it join at another node of the cluster")
+                .hint("join through another node of the cluster")
         })
     }
 
@@ -201,7 +202,7 @@ impl<O: NodeDrivers> Backend for NodeBackend<O> {
         let Some(room) = self.channels.mesh.borrow().clone() else { return Ok(None) };
         let told = room.ask(self.timings.ask_deadline, mesh::Msg::Tell).await;
         let mut told = told.map_err(|error| {
-            ApiError::new(Code::Unavailable, "the mesh is between two lives").because(error.to_string())
+            ApiError::new(Code::Unavailable, "the mesh is restarting").because(error.to_string())
         })?;
         if let Some(peers) = told.peers.take() {
             return Ok(Some((told, peers)));

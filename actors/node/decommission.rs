@@ -42,14 +42,14 @@ impl<O: NodeDrivers> Node<O> {
         if !removed || self.farewell.is_some() {
             return;
         }
-        warn!(node = %identity.name, "this node was removed from its cluster; what it runs ends");
+        warn!(node = %identity.name, "this node was removed from its cluster; stopping its containers");
         let (agent, node, timings) = (member.agent.clone(), identity.node, ctx.timings().clone());
         let (published, mesh) = (published.clone(), self.args.outside.mesh().clone());
         let drivers = self.args.outside.drivers().clone();
         let empty = async move {
             others_lead(&published, &timings).await;
             while let Err(error) = empty(&agent, node, &timings).await {
-                info!(%error, "what runs here hasn't ended yet");
+                info!(%error, "this node's containers haven't stopped yet");
                 sleep(timings.leader_round).await;
             }
             while let Err(error) = remove_leftovers(drivers.containers()).await {
@@ -80,7 +80,7 @@ impl<O: NodeDrivers> Node<O> {
         tokio::spawn(async move {
             sleep(farewell).await;
             if let Err(error) = actors.restart(&path).await {
-                warn!(%error, "the daemon is stopping; its next one belongs to no cluster");
+                warn!(%error, "the daemon is stopping; after a restart it belongs to no cluster");
             }
         });
         Ok(())

@@ -48,8 +48,8 @@ pub(super) fn log_id(cluster: &str) -> u64 {
 
 /// Returns the error for an `init` that is still under way, even if no client waits for it any more.
 pub(super) fn on_its_way() -> ApiError {
-    ApiError::new(Code::Conflict, "the node is on its way into a cluster")
-        .because("an earlier `mill init` goes on, though it was interrupted perhaps")
+    ApiError::new(Code::Conflict, "the node is already creating or joining a cluster")
+        .because("an earlier `mill init` is still in progress, even if the command was interrupted")
         .hint("try again in some seconds; `mill status` shows when it is done")
 }
 
@@ -108,7 +108,7 @@ impl<O: NodeDrivers> Node<O> {
     pub(super) fn is_member_already(&self) -> ApiError {
         ApiError::new(Code::Conflict, "this node belongs to a cluster already")
             .because(format!("its data is in {}", self.args.home.path().display()))
-            .hint("`mill status` shows it; if its token is lost, `mill token create --role admin`, as root here, makes another")
+            .hint("`mill status` shows it; if its token is lost, run `mill token create --role admin` here as root")
     }
 
     /// Makes keys and an identity, and puts them on disk.
@@ -208,9 +208,9 @@ impl<O: NodeDrivers> Node<O> {
         let (made, invited) = result?;
         initialized.join_token.take_if(|_| !invited);
         let failed = |error: &dyn std::error::Error| {
-            ApiError::new(Code::Unavailable, "the cluster could not be made")
+            ApiError::new(Code::Unavailable, "failed to create the cluster")
                 .because(error.to_string())
-                .hint("`mill init` again goes on from here")
+                .hint("run `mill init` again to resume")
         };
         self.note_member()?;
         reply.send(match made {

@@ -88,23 +88,19 @@ impl<O: NodeDrivers> Node<O> {
     /// continues from the same point.
     pub(super) fn overtake(&mut self) {
         if let Some(PendingJoin { reply, .. }) = self.joining.take() {
-            reply.send(Err(ApiError::new(
-                Code::Conflict,
-                "another `mill join` or `mill init` has taken its place",
-            )));
+            reply
+                .send(Err(ApiError::new(Code::Conflict, "superseded by another `mill join` or `mill init`")));
         }
     }
 
     fn api_of(&self, request: &JoinCluster) -> Result<Api, ApiError> {
-        let refused = |why: String| ApiError::new(Code::BadRequest, "that can't be joined").because(why);
+        let refused = |why: String| ApiError::new(Code::BadRequest, "can't join the cluster").because(why);
         if request.token.kind != TokenKind::Join {
-            return Err(refused(
-                "it is a token for the API, and machines join by one of their own".to_owned(),
-            )
-            .hint("`mill token create --join`, on a node of the cluster, makes one"));
+            return Err(refused("this is an API token, not a join token".to_owned())
+                .hint("run `mill token create --join` on a node of the cluster"));
         }
         let at: Address = request.at.parse().map_err(|error| {
-            refused(format!("{error}")).hint("it is a node's address, such as 10.0.0.1:4400")
+            refused(format!("{error}")).hint("use a node's address, such as 10.0.0.1:4400")
         })?;
         let trust = Trust::Pinned(request.token.ca);
         if at.ssh.is_some() {
@@ -124,7 +120,7 @@ impl<O: NodeDrivers> Node<O> {
         let advertise = request.advertise.unwrap_or(settings.advertise);
         if !mill_model::networks::is_reachable(&advertise) {
             return Err(ApiError::new(Code::BadRequest, format!("no other machine can reach {advertise}"))
-                .hint("say where this machine is reached by the others: `--advertise`"));
+                .hint("set an address that other nodes can reach with `--advertise`"));
         }
         Ok(JoinRequest {
             name: request.name.clone().unwrap_or_else(|| settings.name.clone()),
@@ -156,7 +152,7 @@ impl<O: NodeDrivers> Node<O> {
             }
         };
         let identity = self.settle(*admitted, advertised)?;
-        info!(node = %identity.node, cluster = identity.cluster, "taken into the cluster");
+        info!(node = %identity.node, cluster = identity.cluster, "admitted to the cluster");
         self.start_member(ctx, identity)?;
         self.await_state(ctx, reply);
         Ok(())
@@ -219,12 +215,12 @@ impl<O: NodeDrivers> Node<O> {
         let Some(PendingJoin { reply, .. }) = self.joining.take() else { return };
         let at = self.identity().map(Identity::address);
         let at = at.map_or_else(String::new, |at| format!(" at {at}"));
-        reply.send(Err(ApiError::new(Code::Deadline, "the node was taken in, and has no state yet")
+        reply.send(Err(ApiError::new(Code::Deadline, "the node was admitted, but has no cluster state yet")
             .because(format!("the other nodes haven't reached it{at}, port {}", crate::rpc::PORT))
             .hint(
-                "with a mesh, let nodes reach each other at UDP port 51820, and firewalls let in what comes by mill0 (`mill \
-                 doctor` on each node looks at them); without one, open TCP port 4401 and UDP ports 4401–4402. It goes on by itself, and `mill join` \
-                 again waits for it",
+                "with a mesh, allow UDP port 51820 between nodes, and all incoming traffic on mill0 (`mill \
+                 doctor` on each node checks the firewall); without one, open TCP port 4401 and UDP ports \
+                 4401–4402. The join continues automatically; run `mill join` again to wait for it",
             )));
     }
 }
@@ -239,10 +235,8 @@ fn not_taken_in(at: &str, error: ClientError) -> ApiError {
         ClientError::Refused(refused) => *refused,
         ClientError::Untrusted { .. } => {
             ApiError::new(Code::Forbidden, format!("{at} belongs to another cluster than the token"))
-                .because("the token carries the fingerprint of its cluster's CA, and that one shows another")
-                .hint(
-                    "is it the right address? `mill token create --join`, on the cluster, says what to type",
-                )
+                .because("the server's CA doesn't match the fingerprint in the token")
+                .hint("check the address; `mill token create --join` on the cluster prints the full command")
         }
         other => {
             let why = other.source().map_or_else(|| other.to_string(), ToString::to_string);

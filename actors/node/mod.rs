@@ -269,11 +269,11 @@ impl<O: NodeDrivers> Node<O> {
         if !is_news || !is_reachable(&advertise) || advertise == identity.advertise {
             return identity;
         }
-        info!(before = %identity.advertise, now = %advertise, "others reach this node elsewhere now");
+        info!(before = %identity.advertise, now = %advertise, "this node's advertised address has changed");
         let identity = Identity { advertise, instead_of: None, ..identity };
         // Without room for that the next life looks again.
         if let Err(error) = self.args.home.amend(&identity) {
-            warn!(%error, "where others reach this node can't be written down");
+            warn!(%error, "failed to save this node's advertised address");
         }
         identity
     }

@@ -26,12 +26,12 @@ pub(super) async fn choose<M: Mesh>(
     if has_mesh && !is_reachable {
         return bad(
             format!("no other machine can reach {advertise}"),
-            "say where this machine is reached by the others, `--advertise`, or leave out the mesh",
+            "set an address that other nodes can reach with `--advertise`, or disable the mesh",
         );
     }
     if !has_mesh && request.mesh_cidr.is_some() {
         return bad(
-            "without a mesh it has no network".to_owned(),
+            "a mesh network can't be set without a mesh".to_owned(),
             "leave out `--mesh-cidr`, or `--mesh none`",
         );
     }
@@ -55,7 +55,7 @@ pub(super) async fn choose<M: Mesh>(
         Some(clash) => Err(ApiError::new(Code::Conflict, "the cluster's networks are in use here")
             .because(clash.to_string())
             .hint(format!(
-                "`--{}-cidr` takes another, which no machine of the cluster may use",
+                "use `--{}-cidr` to choose a range that no machine of the cluster uses",
                 clash.of.trim_end_matches('s')
             ))),
     }
@@ -69,12 +69,12 @@ pub(super) async fn problem<M: Mesh>(mesh: &M) -> Option<String> {
 fn no_mesh(why: &str) -> ApiError {
     ApiError::new(Code::Unavailable, "this machine can't have an encrypted mesh")
         .because(why)
-        .hint("`modprobe tun` may help; `--mesh none` goes without, on a network that you trust")
+        .hint("try `modprobe tun`; on a trusted network, `--mesh none` disables the mesh")
 }
 
 /// This machine doesn't say which networks it uses.
 pub(super) fn unseen(error: &MeshError) -> ApiError {
-    ApiError::new(Code::Unavailable, "this machine's networks can't be looked at").because(error.to_string())
+    ApiError::new(Code::Unavailable, "failed to list this machine's networks").because(error.to_string())
 }
 
 /// An address with its network's prefix.

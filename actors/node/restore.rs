@@ -62,12 +62,14 @@ impl<O: NodeDrivers> Node<O> {
                 self.args.home.forget_cluster()?;
                 let refused =
                     ApiError::new(Code::Unavailable, "the backup couldn't be written to this machine");
-                reply.send(Err(refused.because(error.to_string()).hint("nothing is left of it: try again")));
+                reply.send(Err(refused
+                    .because(error.to_string())
+                    .hint("the partial restore was removed: try again")));
                 return Ok(());
             }
         };
         self.is_member = true;
-        info!(node = %identity.node, cluster = identity.cluster, "the cluster of a backup goes on here");
+        info!(node = %identity.node, cluster = identity.cluster, "restored the cluster from a backup");
         self.start_member(ctx, identity)?;
         reply.send(Ok(answer));
         Ok(())
@@ -96,7 +98,7 @@ impl<O: NodeDrivers> Node<O> {
         };
         if backup.version != Backup::VERSION {
             return Err(unusable(format!(
-                "it has form {}, this version knows {}",
+                "it has format {}, this version supports {}",
                 backup.version,
                 Backup::VERSION
             )));
@@ -148,7 +150,7 @@ impl<O: NodeDrivers> Node<O> {
     async fn fits(&self, cluster: &Cluster) -> Result<(), ApiError> {
         let mesh = self.args.outside.mesh();
         let refused = |why: String| {
-            ApiError::new(Code::Conflict, "this machine can't have the networks of the cluster").because(why)
+            ApiError::new(Code::Conflict, "this machine can't use the cluster's networks").because(why)
         };
         if cluster.networks.mesh.is_some()
             && let Some(why) = networks::problem(mesh).await

@@ -122,7 +122,7 @@ mod tests {
         let mut wire = end(&wanted);
         wire.peers[0].endpoint = "nowhere".to_owned();
         let refused = read(Some(&v1::Carry { end: Some(wire) })).unwrap_err();
-        assert_eq!(refused.to_string(), "the mesh has an address that makes no sense");
+        assert_eq!(refused.to_string(), "the mesh has an invalid address");
         let state =
             PeerState { handshake_ago: Some(Duration::from_secs(3)), sent: 7, ..PeerState::default() };
         let peers: Peers = wanted.peers.keys().map(|key| (*key, state.clone())).collect();

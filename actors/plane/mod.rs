@@ -82,7 +82,7 @@ pub struct Config {
 #[derive(Debug, Error)]
 pub enum PlaneError {
     /// Another one runs on this directory, or it can't be used.
-    #[error("the plane can't have its directory")]
+    #[error("the data plane's directory can't be used")]
     Directory { source: ProcessError },
     /// A room didn't start.
     #[error("the plane didn't start")]

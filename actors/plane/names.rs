@@ -123,6 +123,6 @@ mod tests {
         let mut wire = write(&table);
         assert_eq!(*read(&wire).unwrap(), table);
         wire.names[0].records[0].data = None;
-        assert_eq!(read(&wire).unwrap_err().to_string(), "the names have a field `data` that makes no sense");
+        assert_eq!(read(&wire).unwrap_err().to_string(), "the names have an invalid field `data`");
     }
 }

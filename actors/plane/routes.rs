@@ -284,9 +284,6 @@ mod tests {
         assert_eq!(read(&wire).unwrap(), table);
         assert!(wire.hosts[0].paths[0].replicas.is_empty(), "a plane that knows no rules has none to ask");
         wire.hosts[0].paths[0].guarded_replicas[0] = "nowhere".to_owned();
-        assert_eq!(
-            read(&wire).unwrap_err().to_string(),
-            "the routes have a field `address` that makes no sense"
-        );
+        assert_eq!(read(&wire).unwrap_err().to_string(), "the routes have an invalid field `address`");
     }
 }

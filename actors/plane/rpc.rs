@@ -62,7 +62,7 @@ impl Conversation for Rpc {
                 Ok(Response::new(v1::SetTablesResponse { installed_revision: progress.revision }))
             }
             Ok(Err(_)) => Err(Status::unavailable("the plane is restarting")),
-            Err(_) => Err(Status::deadline_exceeded("the tables are kept and not installed yet")),
+            Err(_) => Err(Status::deadline_exceeded("the tables are saved but not installed yet")),
         }
     }
 

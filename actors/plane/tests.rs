@@ -195,7 +195,7 @@ async fn older_tables_are_refused_and_the_same_again_are_not() {
     let mut odd = tables(7, &[]);
     odd.tables.as_mut().unwrap().streams.push(v1::LogStream::default());
     let refused = client.set_tables(odd).await.unwrap_err();
-    assert_eq!(refused.message(), "the tables can't be understood: a stream has no name");
+    assert_eq!(refused.message(), "the tables can't be decoded: a stream has no name");
 }
 
 #[tokio::test]

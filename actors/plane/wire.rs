@@ -50,20 +50,20 @@ pub enum UnreadableTables {
     #[error("a stream has no name")]
     NoName,
     /// A stream of an alloc that can't be.
-    #[error("`{alloc}` names no alloc")]
+    #[error("invalid alloc id `{alloc}`")]
     Alloc {
         alloc: String,
         /// Reason why the answer is unreadable.
         source: NameError,
     },
     /// A mesh that can't be.
-    #[error("the mesh has an {field} that makes no sense")]
+    #[error("the mesh has an invalid {field}")]
     Mesh { field: &'static str },
     /// A route that can't be.
-    #[error("the routes have a field `{field}` that makes no sense")]
+    #[error("the routes have an invalid field `{field}`")]
     Ingress { field: &'static str },
     /// Names that can't be.
-    #[error("the names have a field `{field}` that makes no sense")]
+    #[error("the names have an invalid field `{field}`")]
     Names { field: &'static str },
     #[error("the address for machine probes is invalid")]
     ProbeAddress,
@@ -145,7 +145,7 @@ mod tests {
         assert_eq!(told(|stream| stream.id = None), "a stream has no name");
         assert_eq!(
             told(|stream| stream.id.as_mut().unwrap().alloc_id = "../x".into()),
-            "`../x` names no alloc"
+            "invalid alloc id `../x`"
         );
         assert_eq!(told(|stream| stream.id.as_mut().unwrap().stream = 9), "there is no stream number 9");
     }

@@ -14,7 +14,7 @@ use tonic::{Request, Status, Streaming};
 #[derive(Debug, Error)]
 pub enum LinkError {
     /// No process listens at the data plane's socket.
-    #[error("no plane listens at its socket")]
+    #[error("the data plane isn't listening on its socket")]
     Absent {
         /// The transport's reason.
         source: tonic::transport::Error,

@@ -144,7 +144,7 @@ impl<L: Logs, O: Launcher> PlaneLink<L, O> {
         let NewConnection { plane, followed } = match result {
             Ok(connected) => connected,
             Err(error) => {
-                info!(%error, "no plane is reached");
+                info!(%error, "the data plane is unreachable");
                 self.start_plane(ctx);
                 self.try_again(ctx);
                 return Ok(());
@@ -248,7 +248,7 @@ impl<L: Logs, O: Launcher> PlaneLink<L, O> {
                 self.send(ctx);
             }
             Err(error) => {
-                warn!(%error, "the plane took no tables");
+                warn!(%error, "the data plane didn't accept the tables");
                 self.changed = true;
                 self.try_again(ctx);
             }
@@ -267,7 +267,7 @@ impl<L: Logs, O: Launcher> PlaneLink<L, O> {
             }
             Ok(ended) => warn!(?ended, "the plane that was started here has ended"),
             Err(error) => {
-                warn!(error = %Crash::from(error), "no plane can be started");
+                warn!(error = %Crash::from(error), "failed to start the data plane");
             }
         }
         Ok(())
@@ -288,7 +288,7 @@ impl<L: Logs, O: Launcher> PlaneLink<L, O> {
             alloc::OutputEvent::Forget { alloc } => self.streams.forget(alloc).await,
             alloc::OutputEvent::All(outputs) => {
                 if let Err(error) = self.args.plane.keep_small().await {
-                    warn!(%error, "what the plane says can't be kept small");
+                    warn!(%error, "failed to trim the data plane's log");
                 }
                 if !self.streams.compare(&outputs).await {
                     return;

@@ -87,7 +87,7 @@ impl<L: Logs> Streams<L> {
         let with_logs = match self.logs.allocs().await {
             Ok(allocs) => allocs,
             Err(error) => {
-                warn!(%error, "logs can't be listed, those of forgotten allocs stay");
+                warn!(%error, "failed to list logs; those of removed allocs are kept");
                 vec![]
             }
         };

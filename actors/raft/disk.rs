@@ -75,7 +75,7 @@ impl<K: Disk, C: Clock> Raft<K, C> {
         match data {
             Ok(data) => self.replica.snapshot_made(index, data),
             Err(error @ (SnapshotError::NoRoom { .. } | SnapshotError::Disk(_))) => {
-                warn!(error = %Crash::from(error), "the log can't be cut short, and grows");
+                warn!(error = %Crash::from(error), "the Raft log can't be compacted, and keeps growing");
                 self.again = Some(ctx.send_after(ctx.timings().snapshot_retry, Msg::Snapshot));
             }
             Err(error @ (SnapshotError::Task(_) | SnapshotError::Join(_))) => return Err(error.into()),
@@ -128,7 +128,7 @@ pub(super) async fn open_directory<K: Disk, C>(
 
 /// A member's log is gone.
 #[derive(Debug, thiserror::Error)]
-#[error("{} holds no log, and this node was a member of its cluster: restore it, or start anew elsewhere", directory.display())]
+#[error("{} has no Raft log, but this node was a cluster member: restore it, or start with another directory", directory.display())]
 pub(super) struct LogMissing {
     pub(super) directory: std::path::PathBuf,
 }

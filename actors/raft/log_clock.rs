@@ -40,7 +40,7 @@ impl LogClock {
         let stamp =
             inner.pace.get_or_insert_with(|| SteadyClock::new(timings.clock_jump_min)).now(wall, up, cluster);
         if let Some(by_ms) = stamp.jumped_ms {
-            warn!(by_ms, "the wall clock was set; deadlines don't mind");
+            warn!(by_ms, "the wall clock was set; deadlines aren't affected");
             inner.jump = Some((ClockJump { at: wall, by_ms }, Instant::now()));
         }
         stamp.now

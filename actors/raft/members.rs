@@ -29,7 +29,7 @@ impl<K: Disk, C: Clock> Raft<K, C> {
             self.ask_about_members(ctx.timings(), |facts| (next(facts), facts.now));
         if let Some(change) = change {
             match self.replica.change(&change) {
-                Ok(()) => info!(?change, "members of the log change"),
+                Ok(()) => info!(?change, "Raft membership is changing"),
                 Err(refused) => debug!(%refused, ?change, "members of the log don't change yet"),
             }
         }

@@ -98,16 +98,16 @@ pub(super) enum WriteError {
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
     /// The task was ended by a panic.
-    #[error("the task that writes the state down has ended")]
+    #[error("the snapshot task has ended")]
     Task(#[from] TaskPanicked),
     /// Its thread was.
-    #[error("the thread that writes the state down has ended")]
+    #[error("the snapshot thread has ended")]
     Join(#[from] tokio::task::JoinError),
     /// It wouldn't fit on the disk.
     #[error("the state takes {bytes} bytes, and {} has {free} left", directory.display())]
     NoRoom { bytes: u64, free: u64, directory: PathBuf },
     /// The disk doesn't say what there is.
-    #[error("failed to see how much room the log has")]
+    #[error("failed to check the free space for the Raft log")]
     Disk(#[from] DiskError),
 }
 

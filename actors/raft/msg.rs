@@ -92,21 +92,21 @@ pub enum ProposeError {
         leader: Option<NodeId>,
     },
     /// Its leader was voted out before it was committed: nothing comes of it.
-    #[error("the write was lost with the leader that had taken it")]
+    #[error("the write was lost in a leader change")]
     Lost,
     /// More commands wait than may.
     #[error("too many writes are waiting")]
     Overloaded,
     /// Longer than an entry of the log may be.
-    #[error("the write has {length} bytes, more than the {limit} that one may have")]
+    #[error("the write has {length} bytes, more than the limit of {limit}")]
     TooLong { length: usize, limit: usize },
     /// Not every node would understand it.
     #[error("this change requires Mill {} with log format {needs} on every node", env!("CARGO_PKG_VERSION"))]
     Level { needs: u32, level: u32 },
-    #[error("it isn't known here whether the write was carried out")]
+    #[error("the outcome of the write is unknown")]
     Uncertain,
     /// A node that votes can't be removed yet: no majority of the voters would be left.
-    #[error("its vote is needed: of {voters} nodes that vote, {left} would be left that are up")]
+    #[error("its vote is needed for quorum: of {voters} voters, only {left} would still be up")]
     Needed {
         voters: usize,
         /// Number of voters that would be left and are up.

@@ -79,7 +79,7 @@ impl Log for Service {
         let Caller(from) = Caller::of(&request)?;
         let OfferStateRequest { message, length, digest } = request.into_inner();
         let length = usize::try_from(length).ok().filter(|length| *length <= STATE_BYTES_MAX);
-        let length = length.ok_or_else(|| Status::out_of_range("the state is longer than any can be"))?;
+        let length = length.ok_or_else(|| Status::out_of_range("the snapshot exceeds the size limit"))?;
         let mut state = self.state.lock().await;
         let known = state.take().filter(|known| known.digest == digest && known.length == length);
         let bytes = known.map(|known| known.bytes).unwrap_or_default();
@@ -96,24 +96,24 @@ impl Log for Service {
         let mut parts = request.into_inner();
         let mut state = self.state.lock().await;
         let incoming = state.as_mut().filter(|incoming| incoming.from == caller);
-        let incoming = incoming.ok_or_else(|| Status::failed_precondition("no state was offered"))?;
+        let incoming = incoming.ok_or_else(|| Status::failed_precondition("no snapshot was offered"))?;
         while let Some(SendStateRequest { part }) = parts.message().await? {
             if incoming.bytes.len() + part.len() > incoming.length {
                 *state = None;
-                return Err(Status::out_of_range("the state is longer than was said"));
+                return Err(Status::out_of_range("the snapshot is larger than announced"));
             }
             incoming.bytes.extend_from_slice(&part);
         }
         if incoming.bytes.len() < incoming.length {
-            return Err(Status::aborted("a part of the state is missing"));
+            return Err(Status::aborted("a part of the snapshot is missing"));
         }
         let Some(Incoming { message, digest, bytes, .. }) = state.take() else {
-            return Err(Status::failed_precondition("no state was offered"));
+            return Err(Status::failed_precondition("no snapshot was offered"));
         };
         let whole =
             tokio::task::spawn_blocking(move || (Sha256::digest(&bytes)[..] == digest[..]).then_some(bytes));
         let bytes = whole.await.ok().flatten();
-        let bytes = bytes.ok_or_else(|| Status::data_loss("the state was changed on its way"))?;
+        let bytes = bytes.ok_or_else(|| Status::data_loss("the snapshot was corrupted in transit"))?;
         let heard = |reply| Msg::HeardState { message, state: bytes, reply };
         match self.log.ask(self.timings.write_deadline, heard).await {
             Ok(()) => Ok(Response::new(SendStateResponse {})),

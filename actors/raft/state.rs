@@ -99,7 +99,7 @@ impl<K: Disk, C: Clock> Raft<K, C> {
             Recovery::Empty => Replica::join(&config, args.log)?,
             Recovery::Log(recovered) => {
                 if let Some(cut) = recovered.cut {
-                    warn!(file = %cut.file, offset = cut.offset, bytes = cut.length, "a torn tail of the log was cut");
+                    warn!(file = %cut.file, offset = cut.offset, bytes = cut.length, "truncated an incomplete write at the end of the Raft log");
                 }
                 info!(entries = recovered.entries.len(), "log recovered");
                 match takes_over.then(|| state_of_log(&recovered)).transpose()? {
@@ -291,7 +291,7 @@ impl<K: Disk, C: Clock> Raft<K, C> {
     pub(super) fn step_with_snapshot(&mut self, message: &Bytes, state: Vec<u8>, reply: Reply<()>) {
         match self.replica.message_with_state(message, state) {
             Ok(()) => reply.send(()),
-            Err(error) => warn!(%error, "a state that was sent is refused"),
+            Err(error) => warn!(%error, "rejected a received snapshot"),
         }
     }
 

@@ -21,7 +21,7 @@ impl<K: Disk, C: Clock> Raft<K, C> {
             reply.send(false);
             return Ok(());
         }
-        warn!("this node leads alone from now on, by its operator's word");
+        warn!("forced recovery: this node takes over as the only voter");
         // The new life takes the directory's lock.
         self.directory = None;
         *self = Self::open(ctx, self.args.clone(), true).await?;

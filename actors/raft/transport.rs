@@ -98,7 +98,7 @@ impl PeerTransport {
         message: Bytes,
     ) -> bool {
         let Some((_, state)) = self.states.iter().find(|(kept, _)| *kept == index) else { return false };
-        info!(%node, index, "a node lacks much of the log, and is given the state");
+        info!(%node, index, "a node is far behind the Raft log; sending a snapshot");
         let (peers, timings, state) = (self.peers.clone(), Arc::clone(ctx.timings()), state.clone());
         let send = async move { give(&peers, node, message, state, &timings).await };
         let done = move |arrived: Result<bool, _>| {
@@ -161,7 +161,7 @@ async fn carry(peers: &Peers, node: NodeId, waiting: Arc<Mutex<mpsc::Receiver<By
         Some((ExchangeRequest { message, address }, (waiting, String::new())))
     });
     match LogClient::new(channel).exchange(messages).await {
-        Ok(_) => Status::unavailable("the node has ended the conversation"),
+        Ok(_) => Status::unavailable("the node has closed the stream"),
         Err(status) => status,
     }
 }
@@ -177,7 +177,7 @@ async fn give(peers: &Peers, node: NodeId, message: Bytes, state: Cluster, timin
     for _ in 0..STATE_ATTEMPTS {
         match offer(peers, node, &message, &state, &digest).await {
             Ok(()) => return true,
-            Err(status) => warn!(%node, error = status.message(), "the state didn't arrive whole"),
+            Err(status) => warn!(%node, error = status.message(), "the snapshot transfer was incomplete"),
         }
         sleep(timings.peer_rest).await;
     }

@@ -140,7 +140,7 @@ impl RemoteAgent {
     async fn open(&self, term: Term) -> Result<(Result<Inventory, Refusal>, Streaming<v1::Said>), Status> {
         let mut said = self.client()?.open(v1::OpenRequest { term: term.0 }).await?.into_inner();
         let inventory = next(&mut said).await?;
-        Ok((inventory.ok_or_else(|| Status::unavailable("it has ended at once"))?, said))
+        Ok((inventory.ok_or_else(|| Status::unavailable("the session closed immediately"))?, said))
     }
 
     async fn ask<A: DeserializeOwned>(&self, request: &SessionRequest) -> Result<A, AgentError> {

@@ -146,7 +146,7 @@ async fn take_in<L: Listener>(
                     greetings.push(tokio::time::timeout(deadline, greeting));
                 }
                 Err(error) => {
-                    warn!(%error, "no node is taken in");
+                    warn!(%error, "failed to accept a connection from a node");
                     tokio::time::sleep(timings.accept_rest).await;
                 }
             },

@@ -56,7 +56,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
 
 /// Error for a number that belongs to no node, or for a node whose address isn't known yet.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[error("it isn't known where node {node} is")]
+#[error("the address of node {node} is unknown")]
 pub struct Unknown {
     pub node: NodeId,
 }

@@ -79,7 +79,8 @@ fn open_all(cluster: &Cluster, seal: &impl Seal, pins: &[Pin]) -> Option<Vec<Sec
 
 fn open_one(cluster: &Cluster, seal: &impl Seal, pin: &Pin) -> Result<SecretBox<Vec<u8>>, Failure> {
     let failed = |detail: String| Failure::SecretUnavailable { secret: Box::new(pin.clone()), detail };
-    let version = cluster.sealed(pin).ok_or_else(|| failed("this node doesn't know it".to_owned()))?;
+    let version =
+        cluster.sealed(pin).ok_or_else(|| failed("this node doesn't have that version".to_owned()))?;
     seal.open(&pin.secret.to_string(), &version.sealed).map_err(|error| failed(error_chain(&error)))
 }
 

@@ -90,9 +90,12 @@ async fn what_can_not_be_opened_is_a_failure_that_names_it() {
     let published = watch::Sender::new(Arc::new(state));
     let sealed = SealedSecrets::of(published.subscribe());
     let said = async |pin: Pin| sealed.open(&seal, &[pin], PATIENCE).await.unwrap_err().to_string();
-    assert_eq!(said(pin("key", 2)).await, "the secret `key v2` can't be used: this node doesn't know it");
+    assert_eq!(
+        said(pin("key", 2)).await,
+        "the secret `key v2` can't be used: this node doesn't have that version"
+    );
     seal.damage("shop/key");
-    let damaged = "the secret `shop/key v1` can't be used: the sealed value is damaged";
+    let damaged = "the secret `shop/key v1` can't be used: the encrypted value is damaged";
     assert_eq!(said(pin("shop/key", 1)).await, damaged);
     seal.lose_key(true);
     assert_eq!(said(pin("key", 1)).await, "the secret `key v1` can't be used: the cluster key is damaged");

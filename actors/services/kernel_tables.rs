@@ -44,17 +44,14 @@ impl KernelTables {
         lost: &BTreeSet<SocketAddrV4>,
     ) -> Result<(), DatapathError> {
         if let Err(error) = drivers.containers().follow_resolvers().await {
-            warn!(%error, "containers aren't told of the node's name servers; another attempt follows");
+            warn!(%error, "failed to update the containers' name servers; retrying");
         }
         let datapath = drivers.datapath();
         // Containers in mapped mode don't depend on it, and the start of each other one reports the error.
         if let Some(network) = &self.network
             && let Err(error) = datapath.set_network(network).await
         {
-            warn!(
-                error = error_chain(&error),
-                "the container network can't be set up; another attempt follows"
-            );
+            warn!(error = error_chain(&error), "the container network can't be set up; retrying");
         }
         // A new replica is closed before connections are led to it.
         let isolated = datapath.isolate(&self.isolation).await;

@@ -249,7 +249,7 @@ impl<D: Drivers> Services<D> {
             Err(error) => {
                 let error = mill_drivers::error_chain(&error);
                 self.table = None;
-                warn!(error, "service addresses can't be written; another attempt follows");
+                warn!(error, "service addresses can't be written; retrying");
                 self.trouble = Some(error);
                 ctx.timings().leader_round
             }

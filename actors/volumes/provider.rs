@@ -84,7 +84,7 @@ impl<O: NodeDrivers> Provider<O> {
                 }
                 Effect::Release(task) => _ = self.running.remove(&task),
                 Effect::Warn(task, error) => {
-                    warn!(volumes = task.describe(), %error, "a cloud volume waits; another attempt follows");
+                    warn!(volumes = task.describe(), %error, "a cloud volume waits; retrying");
                     ctx.record_error(format!("{}: {error}", task.describe()));
                 }
                 Effect::SetTimer(after) => self.timer = Some(ctx.send_after(after, Msg::Changed)),

@@ -40,7 +40,7 @@ pub(super) async fn watch<O: NodeDrivers>(node: Arc<MemberContext<O>>, id: Volum
         match alarm {
             _ if alarm == last_alarm => {}
             Some(alarm) => warn!(volume = %id, percent, "{}", alarm.as_str()),
-            None => info!(volume = %id, percent, "a volume is well again"),
+            None => info!(volume = %id, percent, "a volume has recovered"),
         }
         last_alarm = alarm;
     }

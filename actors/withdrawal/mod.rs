@@ -97,13 +97,13 @@ impl Withdrawal {
         };
         let results = join_all(nodes.map(ask)).await;
         if results.iter().any(|(_, progress)| *progress == Progress::Unconfirmed) {
-            warn!(%alloc, "a replica is stopped that some node may still lead connections to");
+            warn!(%alloc, "stopping a replica that some nodes may still route connections to");
         }
         let Some(replica) = replica else { return };
         let nodes = results.into_iter().filter(|(_, progress)| *progress == Progress::Draining);
         let answered = join_all(nodes.map(|(node, _)| self.drain(node, &query.addresses)));
         if timeout(replica.timeout, answered).await.is_err() {
-            info!(%alloc, "a replica is stopped that hasn't answered all requests within its `drain`");
+            info!(%alloc, "stopping a replica that hasn't finished all requests within its `drain`");
         }
     }
 

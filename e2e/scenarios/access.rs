@@ -98,7 +98,7 @@ fn held_to_its_role(ann: &Mill, pipeline: &Mill) -> Result<(), Failed> {
         (ann, &["deploy", "-f", "shop.kdl"][..], "token `ann` may not do this"),
         (ann, &["scale", "shop/web", "2"], "its role is viewer"),
         (ann, &["token", "list"], "is for admins"),
-        (pipeline, &["deploy", "-f", "blog.kdl"], "this is about `blog`"),
+        (pipeline, &["deploy", "-f", "blog.kdl"], "the request is for `blog`"),
         (pipeline, &["token", "create", "--role", "admin"], "is for admins"),
         (pipeline, &["node", "label", "alpha", "zone=a"], "is for admins"),
         (pipeline, &["events", "--audit"], "is for admins"),

@@ -58,10 +58,10 @@ fn cases() -> Vec<Case> {
     let nowhere = || Fault::Redirects("http://127.0.0.1:1/gone".to_owned());
     let in_circles = || Fault::Redirects(format!("http://{FAULTY}/v2/in-circles/blobs/sha256:0"));
     vec![
-        case("breaks", Fault::Breaks(HALF), Failure("broke off")),
+        case("breaks", Fault::Breaks(HALF), Failure("interrupted its response")),
         case("truncates", Fault::Truncates(HALF), Failure("ended after")),
-        case("lies-of-blobs", Fault::LiesOfBlobs, Failure("isn't what its digest says")),
-        case("lies-of-manifests", Fault::LiesOfManifests, Failure("isn't what its digest says")),
+        case("lies-of-blobs", Fault::LiesOfBlobs, Failure("doesn't match its digest")),
+        case("lies-of-manifests", Fault::LiesOfManifests, Failure("doesn't match its digest")),
         case("is-ill", Fault::Status(500), Failure("status 500")),
         case("limits", Fault::Status(429), Failure("status 429")),
         case("forbids", Fault::Status(403), Failure("doesn't let Mill read")),

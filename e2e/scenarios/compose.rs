@@ -202,7 +202,7 @@ fn waits_for_room(checkout: &Checkout<'_>) -> Result<(), Failed> {
     checkout.host.run(&format!("mount --mkdir -t tmpfs -o size=512k tmpfs {}", images.display()))?;
     let refused = checkout.mill.run(&["up"])?;
     expect(
-        refused.code != 0 && refused.err.contains("make room on node-2"),
+        refused.code != 0 && refused.err.contains("free disk space on node-2"),
         "a full disk is named",
         &refused,
     )?;

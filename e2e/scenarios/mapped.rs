@@ -444,7 +444,7 @@ fn no_bpf(world: &mut World) -> Result<(), Failed> {
 fn warned(world: &World, wanted: bool) -> Result<(), Failed> {
     until("status says whether the kernel maps ports", SETTLES_WITHIN, || {
         let status = world.mill.json(&["status"])?;
-        let warned = status.list("/warnings")?.iter().any(|one| one.to_string().contains("maps no ports"));
+        let warned = status.list("/warnings")?.iter().any(|one| one.to_string().contains("can't map ports"));
         Ok(PollResult::at(warned == wanted, status))
     })
 }

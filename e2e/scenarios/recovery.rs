@@ -34,7 +34,7 @@ fn recovery(machine: &mut Machine) -> Result<(), Failed> {
         Ok(PollResult::at(says.iter().all(|says| asked.err.contains(says)), asked))
     })?;
     let refused = deploy(&hosts.all[2], "\"v2\"")?;
-    expect(refused.err.contains("`mill recover` on a node that is left"), "it says what helps", &refused)?;
+    expect(refused.err.contains("`mill recover` on a surviving node"), "it says what helps", &refused)?;
     let recovered = last.ok(&["recover", "--yes"])?;
     expect(recovered.out.starts_with("node-3 leads"), "it leads alone", &recovered)?;
     let second = deploy(&hosts.all[2], "\"v2\"")?;

@@ -63,7 +63,7 @@ fn gets(texts: &Receiver<String>, words: &[&str], mut meanwhile: impl FnMut()) -
 fn shipping(world: &mut World) -> Result<(), Failed> {
     let nowhere = "http://127.0.0.1:9";
     let refused = world.mill.run(&["ship", "set", nowhere])?;
-    expect(refused.code != 0 && refused.err.contains("no test line"), "a refusal", &refused)?;
+    expect(refused.code != 0 && refused.err.contains("didn't accept a test line"), "a refusal", &refused)?;
 
     let (address, texts) = collector(otlp)?;
     let url = format!("http://{address}");

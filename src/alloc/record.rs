@@ -104,9 +104,8 @@ impl Record {
     /// Returns the record of an alloc of whose end only the phase could be written.
     #[must_use]
     pub fn over(mut self, phase: Phase) -> Self {
-        let failure = (phase == Phase::Failed).then(|| Failure::Runtime {
-            detail: "how it ended couldn't be written down: the disk refused".to_owned(),
-        });
+        let failure = (phase == Phase::Failed)
+            .then(|| Failure::Runtime { detail: "its exit status couldn't be written to disk".to_owned() });
         let status = &mut self.status;
         status.last_end = Some(Ended {
             incarnation: status.incarnation,

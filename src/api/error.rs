@@ -156,7 +156,7 @@ impl Code {
             Self::Ambiguous => "the name matches several objects; the error lists them",
             Self::Conflict => "the request conflicts with the current state",
             Self::Outdated => "another deploy of the project has begun since the request was planned",
-            Self::DataAtRisk => "a path that has data would get other data",
+            Self::DataAtRisk => "a mount change would replace the data at a container path",
             Self::TooLarge => "the request is too large",
             Self::Unplaceable => "no node can currently run the workload",
             Self::NotYet => "the request is valid, but needs a later version of Mill",

@@ -76,7 +76,7 @@ pub enum NameError {
         similar: Vec<String>,
     },
     /// Several things are.
-    #[error("`{name}` can mean several things")]
+    #[error("`{name}` is ambiguous")]
     Ambiguous {
         name: String,
         /// Matching objects, at most ten of them.
@@ -93,7 +93,7 @@ impl NameError {
                 let shown: Vec<String> = candidates.iter().map(ToString::to_string).collect();
                 let more = count - shown.len();
                 let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-                Some(format!("it fits {}{more}", shown.join(", ")))
+                Some(format!("it matches {}{more}", shown.join(", ")))
             }
         }
     }
@@ -104,9 +104,9 @@ impl NameError {
             Self::Unknown { similar, .. } if !similar.is_empty() => {
                 format!("did you mean `{}`?", similar.join("` or `"))
             }
-            Self::Unknown { .. } => "`mill services` and `mill allocs --all` list what there is".into(),
+            Self::Unknown { .. } => "`mill services` and `mill allocs --all` list the available names".into(),
             Self::Ambiguous { .. } => {
-                "say which: PROJECT/SERVICE for a service, project:NAME for a project, the whole id for an alloc"
+                "use PROJECT/SERVICE for a service, project:NAME for a project, the whole id for an alloc"
                     .into()
             }
         }
@@ -326,13 +326,13 @@ mod tests {
     #[test]
     fn a_name_that_means_several_things_is_refused_with_all_of_them() {
         for (name, candidates) in [
-            ("web", "it fits service shop/web, service blog/web"),
-            ("db", "it fits service shop/db, project db"),
-            ("web-7", "it fits alloc web-7k2f, alloc web-7m3a"),
-            ("node", "it fits node node-1, node node-2"),
+            ("web", "it matches service shop/web, service blog/web"),
+            ("db", "it matches service shop/db, project db"),
+            ("web-7", "it matches alloc web-7k2f, alloc web-7m3a"),
+            ("node", "it matches node node-1, node node-2"),
             (
                 "w",
-                "it fits service shop/web, service blog/web, service shop/worker, service shop/web-admin, service wiki/wiki",
+                "it matches service shop/web, service blog/web, service shop/worker, service shop/web-admin, service wiki/wiki",
             ),
         ] {
             let error = known().resolve(name).unwrap_err();
@@ -347,9 +347,9 @@ mod tests {
             ("shpo", "did you mean `shop`?"),
             ("worekr", "did you mean `worker`?"),
             ("shop/wbe", "did you mean `shop/web`?"),
-            ("nonsense", "`mill services` and `mill allocs --all` list what there is"),
-            ("", "`mill services` and `mill allocs --all` list what there is"),
-            ("#99", "`mill services` and `mill allocs --all` list what there is"),
+            ("nonsense", "`mill services` and `mill allocs --all` list the available names"),
+            ("", "`mill services` and `mill allocs --all` list the available names"),
+            ("#99", "`mill services` and `mill allocs --all` list the available names"),
         ] {
             assert_eq!(known().resolve(name).unwrap_err().hint(), hint, "{name}");
         }

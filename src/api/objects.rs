@@ -202,7 +202,7 @@ impl ObjectIndex {
         let all = all.filter(|name| !name.bytes().all(|byte| byte.is_ascii_digit()));
         let similar = closest(rest, all);
         let hint = match similar.as_slice() {
-            [] => "`mill services`, `mill allocs --all`, `mill ps --all` and `mill secret list` list what there is".to_owned(),
+            [] => "`mill services`, `mill allocs --all`, `mill ps --all` and `mill secret list` list the available names".to_owned(),
             similar => format!("did you mean `{}`?", similar.join("` or `")),
         };
         ApiError::new(Code::NotFound, format!("there is nothing called `{shown}`")).hint(hint)
@@ -227,8 +227,8 @@ fn ambiguous(name: &str, candidates: &[ObjectRef]) -> ApiError {
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };
     let spelled: Vec<String> =
         candidates.iter().take(SPELLED_MAX).map(|thing| format!("`{}`", thing.spelled())).collect();
-    ApiError::new(Code::Ambiguous, format!("`{name}` can mean several things"))
-        .because(format!("it fits {}{more}", shown.join(", ")))
+    ApiError::new(Code::Ambiguous, format!("`{name}` is ambiguous"))
+        .because(format!("it matches {}{more}", shown.join(", ")))
         .hint(format!("say which: {}", spelled.join(" or ")))
 }
 
@@ -316,7 +316,7 @@ mod tests {
         ] {
             let error = anything().resolve(name).unwrap_err();
             assert_eq!(error.code, Code::Ambiguous, "{name}");
-            assert_eq!(error.reason, Some(format!("it fits {fits}")), "{name}");
+            assert_eq!(error.reason, Some(format!("it matches {fits}")), "{name}");
             assert!(error.hint.as_ref().unwrap().contains(hint), "{name}: {error:?}");
             let spelled = error.hint.unwrap();
             for spelled in spelled.split('`').skip(1).step_by(2) {

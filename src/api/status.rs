@@ -176,10 +176,10 @@ mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certi
 impl Alarm {
     pub const fn as_str(self) -> &'static str {
         match self {
-            Self::LogTrouble => "the log is in trouble",
+            Self::LogTrouble => "the Raft log has a disk error",
             Self::NoLeader => "the cluster has no leader",
-            Self::Halted => "this node applies the log no more",
-            Self::Unmapped => "this node's kernel maps no ports",
+            Self::Halted => "this node no longer applies the Raft log",
+            Self::Unmapped => "this node's kernel can't map ports",
             Self::Ingress => "this node doesn't serve all routes",
             Self::Certificate => "a website's certificate is missing or isn't renewed",
             Self::Backup => "this node's last backup failed",

@@ -99,19 +99,19 @@ pub enum ChangeRefused {
     #[error("the change is empty")]
     Empty,
     /// It is a member already.
-    #[error("node {id} is a member already")]
+    #[error("node {id} is already a member")]
     Member { id: u64 },
     /// It isn't a member.
-    #[error("node {id} is no member")]
+    #[error("node {id} isn't a member")]
     Unknown { id: u64 },
     /// Learner first, voter when caught up.
-    #[error("node {id} is no learner")]
+    #[error("node {id} isn't a learner")]
     NotLearner { id: u64 },
     /// It doesn't have the log yet.
     #[error("node {id} lacks {entries} entries")]
     Behind { id: u64, entries: u64 },
     /// It may be away, and the majority with it.
-    #[error("nothing was heard of node {id} lately")]
+    #[error("node {id} hasn't responded recently")]
     Silent { id: u64 },
     #[error("{voters} voters are more than {VOTERS_MAX}")]
     TooMany {

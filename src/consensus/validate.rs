@@ -10,7 +10,7 @@ use crate::{SnapshotMetadata, log};
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum StepError {
     /// Not one of Raft's messages.
-    #[error("the bytes are no raft message")]
+    #[error("invalid raft message")]
     Garbage,
     /// A kind that no node sends to another.
     #[error("raft message of kind {kind} doesn't come from other nodes")]
@@ -26,14 +26,14 @@ pub enum StepError {
     Nonsense { from: u64 },
     /// The leader knows that this node persisted entries which it doesn't have: its disk lost what it had
     /// confirmed. It must leave and join anew.
-    #[error("the leader counts on index {expected}, the log here ends at {last}")]
+    #[error("the leader expects index {expected}, but the local log ends at {last}")]
     LostLog {
         /// Log index that the leader assumes is persisted here.
         expected: u64,
         last: u64,
     },
     /// An answer from a node that isn't a member.
-    #[error("node {from} is no member")]
+    #[error("node {from} isn't a member")]
     Stranger { from: u64 },
 }
 

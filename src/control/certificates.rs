@@ -29,13 +29,14 @@ pub fn exemption(host: &str, issuer: &Issuer) -> Option<&'static str> {
     let is_below =
         |end: &str| host.strip_suffix(end).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'));
     if host == ANY_HOST {
-        return Some("a certificate is for a name");
+        return Some("a certificate needs a host name");
     }
     if host.starts_with("*.") && !issuer.can_order_wildcards() {
-        return Some("a wildcard proves itself by DNS: `mill cert issuer --dns-provider`");
+        return Some("a wildcard needs a DNS challenge: `mill cert issuer --dns-provider`");
     }
     let is_private = !host.contains('.') || PRIVATE.into_iter().any(is_below);
-    (issuer.is_lets_encrypt() && is_private).then_some("public issuers don't know such names")
+    (issuer.is_lets_encrypt() && is_private)
+        .then_some("public CAs don't issue certificates for private names")
 }
 
 /// The host whose order is due first, with its time. The past means: now.

@@ -34,6 +34,6 @@ mod tests {
     #[test]
     fn a_chain_says_each_thing_once() {
         let error = RuntimeError::told("start a task", Status::unknown("runc: no such file"));
-        assert_eq!(error_chain(&error), "containerd, asked to start a task, failed: runc: no such file");
+        assert_eq!(error_chain(&error), "containerd failed to start a task: runc: no such file");
     }
 }

@@ -297,7 +297,7 @@ impl fmt::Display for StepReason {
                 }
             }
             Self::Dependency { name } => write!(f, "it depends on `{name}`"),
-            Self::StillUsed { name } => write!(f, "`{name}` is as before, and may need it"),
+            Self::StillUsed { name } => write!(f, "`{name}` still has its previous version, and may need it"),
             Self::Cancelled => f.write_str("cancelled"),
             Self::Regression(regression) => regression.fmt(f),
             Self::TakenBackWith { name } => write!(f, "`{name}` failed in the same deploy"),

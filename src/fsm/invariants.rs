@@ -22,13 +22,13 @@ pub enum InvariantViolation {
     #[error("the reservations of node {node} don't add up")]
     Reserved { node: NodeId },
     /// An alloc's text doesn't exist, or it lives on a node that doesn't.
-    #[error("alloc `{alloc}` has no node or no text")]
+    #[error("alloc `{alloc}` has no node or no spec")]
     Dangling { alloc: AllocId },
     /// A manually started task differs from its alloc, or has nothing to run.
-    #[error("the task `{task}` isn't what was asked for")]
+    #[error("the task `{task}` doesn't match its request")]
     Spawn { task: AllocId },
     /// Two nodes have one name or one address, or one has an id that was never given.
-    #[error("node {node} isn't the only one of its name, address and id")]
+    #[error("node {node} has a duplicate name, address or id")]
     NodeTwice {
         /// One of them.
         node: NodeId,
@@ -37,10 +37,10 @@ pub enum InvariantViolation {
     #[error("two deploys of project `{project}` are under way")]
     TwoDeploys { project: ProjectName },
     /// Something that runs, or is to run, names a version of a secret that isn't kept.
-    #[error("the secret `{pin}` is used and not kept")]
+    #[error("the secret `{pin}` is in use but not stored")]
     SecretGone { pin: Pin },
     /// Two tokens have one number or one name, or one that was never given.
-    #[error("token {token} isn't the only one of its number and name")]
+    #[error("token {token} has a duplicate number or name")]
     TokenTwice {
         /// One of them.
         token: TokenId,

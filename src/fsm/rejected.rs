@@ -28,7 +28,7 @@ pub enum Rejected {
     #[error("node {0} has this name already")]
     NameTaken(NodeId),
     /// Another node is reached there.
-    #[error("{address} is node `{node}`'s address already")]
+    #[error("{address} is already used by node `{node}`")]
     AddressTaken { address: std::net::IpAddr, node: NodeName },
     /// As many machines as can speak with each other.
     #[error("the cluster has {} nodes, and no more can join", limits::NODES_MAX)]
@@ -37,7 +37,7 @@ pub enum Rejected {
     #[error("the mesh {mesh} has no address left")]
     MeshFull { mesh: ipnet::Ipv4Net },
     /// No node would be left to take part in consensus.
-    #[error("`{0}` is the last node that takes part in consensus")]
+    #[error("`{0}` is the last primary node")]
     LastPrimary(NodeName),
     /// More labels than are useful for choosing nodes.
     #[error("a node has at most {} labels", limits::LABELS_PER_NODE_MAX)]
@@ -57,7 +57,7 @@ pub enum Rejected {
     /// It waits or its steps aren't all ended.
     #[error("deploy {0} still has work to do")]
     DeployUnfinished(DeployId),
-    #[error("deploy {0} of this project is under way or waits")]
+    #[error("deploy {0} of this project is queued or running")]
     DeployUnderWay(DeployId),
     /// The request was planned for an earlier revision.
     #[error("another deploy of `{0}` has begun meanwhile")]
@@ -68,16 +68,19 @@ pub enum Rejected {
     /// A step's state leads only forwards.
     #[error("a step can't go from {from} to {to}")]
     StepBackwards { from: StepState, to: StepState },
-    #[error("deploy #{0} isn't waiting for that")]
+    #[error("deploy #{0} isn't at that step")]
     NoTrial(DeployId),
     /// The random part of an id was drawn twice.
     #[error("an alloc `{0}` exists already")]
     AllocExists(AllocId),
     /// Too many tasks of the project wait or run.
-    #[error("{} tasks of `{project}` wait or run, and no more are taken", limits::TASKS_PER_PROJECT_MAX)]
+    #[error(
+        "the limit of {} queued or running tasks in `{project}` is reached",
+        limits::TASKS_PER_PROJECT_MAX
+    )]
     TooManyTasks { project: ProjectName },
     /// Too many tasks wait or run.
-    #[error("{} tasks wait or run, and no more are taken", limits::TASKS_MAX)]
+    #[error("the cluster's limit of {} queued or running tasks is reached", limits::TASKS_MAX)]
     TasksFull,
     #[error(transparent)]
     Quota(#[from] QuotaError),
@@ -90,10 +93,10 @@ pub enum Rejected {
     #[error("there is no task `{0}`")]
     NoSuchTask(AllocId),
     /// No service or deploy asks for this version any more.
-    #[error("nothing asks for the version of `{0}`")]
+    #[error("no service or deploy needs the version of `{0}`")]
     VersionUnknown(AllocId),
     /// The node has no room for it.
-    #[error("node {node} has no room for `{alloc}`")]
+    #[error("node {node} has no capacity for `{alloc}`")]
     NoCapacity {
         node: NodeId,
         /// The first alloc that doesn't fit.
@@ -106,32 +109,32 @@ pub enum Rejected {
     #[error("`{0}` is a running service: remove it in a deploy of its own before a task takes its name")]
     KindChanged(WorkloadName),
     /// A deploy's target names another project.
-    #[error("the target is another project's")]
+    #[error("the deploy's config belongs to another project")]
     WrongProject,
     /// Never set, or deleted.
     #[error("there is no secret `{0}`")]
     NoSuchSecret(SecretId),
-    #[error("the secret `{0}` is no more")]
+    #[error("the secret `{0}` no longer exists")]
     SecretGone(Pin),
     #[error("the secret `{0}` has changed meanwhile")]
     SecretChanged(SecretId),
-    #[error("the secret `{0}` is another project's")]
+    #[error("the secret `{0}` belongs to another project")]
     SecretOfAnother(SecretId),
     /// Something would be without it.
-    #[error("the secret `{secret}` is used")]
+    #[error("the secret `{secret}` is in use")]
     SecretUsed {
         secret: SecretId,
         /// By what, as [`crate::Cluster::secret_users`] has them.
         users: Vec<SecretUser>,
     },
     /// No value, or one beyond what is kept.
-    #[error("a sealed secret has {} bytes at most, this has {length}", limits::SEALED_BYTES_MAX)]
+    #[error("an encrypted secret can have at most {} bytes, this has {length}", limits::SEALED_BYTES_MAX)]
     SecretSize { length: usize },
     /// There are as many secrets as are kept.
-    #[error("there are {} secrets already", limits::SECRETS_MAX)]
+    #[error("the limit of {} secrets is reached", limits::SECRETS_MAX)]
     TooManySecrets,
     /// All versions together take as much room as they may.
-    #[error("all secrets together have {} MiB at most", limits::SECRETS_BYTES_MAX >> 20)]
+    #[error("the total size of all secrets is limited to {} MiB", limits::SECRETS_BYTES_MAX >> 20)]
     SecretsFull,
     /// Never created, or deleted.
     #[error("there is no volume `{0}`")]
@@ -157,11 +160,11 @@ pub enum Rejected {
     #[error("`{service}` has the volume `{volume}`, which only one replica can use")]
     VolumeReplicas { service: WorkloadName, volume: VolumeId },
     /// More volumes than are kept.
-    #[error("there are {} volumes already", limits::VOLUMES_MAX)]
+    #[error("the limit of {} volumes is reached", limits::VOLUMES_MAX)]
     TooManyVolumes,
     #[error(transparent)]
     Data(#[from] DataRefusal),
-    #[error("the cluster has {} receivers of notifications, and takes no more", limits::RECEIVERS_MAX)]
+    #[error("the limit of {} notification receivers is reached", limits::RECEIVERS_MAX)]
     TooManyReceivers,
     #[error("there is no receiver `{0}`")]
     NoSuchReceiver(ReceiverName),
@@ -187,7 +190,7 @@ pub enum Rejected {
     TooManyPorts { most: usize },
     #[error("Mill uses port {port} for {purpose}")]
     PortReserved { port: mill_model::route::NodePort, purpose: &'static str },
-    #[error("added certificates are for at most {} hosts", mill_model::limits::OWN_CERTIFICATE_NAMES_MAX)]
+    #[error("custom certificates are limited to {} hosts", mill_model::limits::OWN_CERTIFICATE_NAMES_MAX)]
     TooManyCertificates,
     #[error("no certificate was added for `{0}`")]
     NoSuchCertificate(String),
@@ -197,16 +200,16 @@ pub enum Rejected {
     #[error(transparent)]
     Network(#[from] NetworkRefusal),
     /// An account or a certificate comes from an ACME server that the cluster doesn't use any more.
-    #[error("the cluster has another issuer of certificates by now")]
+    #[error("the cluster's certificate issuer has changed")]
     IssuerReplaced,
     /// Another token has this name.
-    #[error("a token is called `{0}` already")]
+    #[error("a token named `{0}` already exists")]
     TokenNameTaken(TokenName),
     /// The random part of a token was drawn twice.
     #[error("this token exists already")]
     TokenExists,
     /// More tokens than make sense.
-    #[error("there are {} tokens, and no more can be made", limits::TOKENS_MAX)]
+    #[error("the limit of {} tokens is reached", limits::TOKENS_MAX)]
     TooManyTokens,
     /// Never made, or revoked.
     #[error("there is no token {0}")]
@@ -218,7 +221,7 @@ pub enum Rejected {
     #[error("`{0}` is the last admin token")]
     LastAdmin(TokenName),
     /// The CA before this one is still trusted: two at a time are enough.
-    #[error("the CA before this one is trusted until {0}")]
+    #[error("the previous CA is trusted until {0}")]
     CaRetiring(Timestamp),
     /// New keys were made for other nodes or other keys than there are now.
     #[error("the cluster's nodes or keys have changed meanwhile")]
@@ -233,7 +236,7 @@ pub enum Rejected {
     #[error("this version of the image `{image}` is used by {by}")]
     ImageUsed { image: Workload, by: Workload },
     /// More registries than make sense.
-    #[error("there are credentials for {} registries, and no more can be kept", limits::REGISTRIES_MAX)]
+    #[error("the limit of {} registries with credentials is reached", limits::REGISTRIES_MAX)]
     TooManyRegistries,
     /// No credentials were given for it.
     #[error("there are no credentials for registry `{0}`")]
@@ -251,7 +254,7 @@ pub enum Rejected {
 pub enum DataRefusal {
     #[error("the volume `{0}` is being moved, restored or imported")]
     InTransfer(VolumeId),
-    #[error("{} transfers of volumes are under way, and no more are taken", limits::TRANSFERS_MAX)]
+    #[error("the limit of {} concurrent volume transfers is reached", limits::TRANSFERS_MAX)]
     TooManyTransfers,
     /// It was decided from a state that is past.
     #[error("the volume or its transfer has changed meanwhile")]
@@ -260,9 +263,9 @@ pub enum DataRefusal {
     NoStore,
     #[error("the cluster has no provider for cloud volumes")]
     NoProvider,
-    #[error("the volume `{0}` is at the cluster's provider")]
+    #[error("the volume `{0}` still uses the cluster's provider")]
     ProviderUsed(VolumeId),
-    #[error("the volume `{volume}` is {}, and can't change that", if *is_cloud { "a cloud volume" } else { "on its node's own disk" })]
+    #[error("the volume `{volume}` is {}, and its type can't be changed", if *is_cloud { "a cloud volume" } else { "on its node's own disk" })]
     OtherKind { volume: VolumeId, is_cloud: bool },
     #[error("`{0}` can't be the name of a bind mount's directory and of another volume")]
     NameTaken(VolumeId),

@@ -88,8 +88,8 @@ pub enum DecodeError {
 impl fmt::Display for DecodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Version => "it is of another version",
-            Self::Length => "its length isn't what it says",
+            Self::Version => "its format version is different",
+            Self::Length => "its length doesn't match its header",
         })
     }
 }

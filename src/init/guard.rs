@@ -87,7 +87,7 @@ pub(crate) fn stay_first(run: &ProcessSpec, told: &mut Option<File>) -> Result<u
 fn leave(told: &mut Option<File>) -> Result<(), InitFailure> {
     *told = None;
     system::close_streams();
-    system::only_kill().map_err(unprepared("let go of capabilities"))
+    system::only_kill().map_err(unprepared("drop capabilities"))
 }
 
 /// Passes signals on until the reaper tells how the program has ended, and confirms that.
@@ -179,7 +179,7 @@ fn child(run: &ProcessSpec, parent: i32) -> InitFailure {
     // Set only now, because the kernel clears this setting when a process changes its user.
     match system::die_with(parent) {
         Ok(()) => search::execute(run),
-        Err(error) => unprepared("end with its parent")(error),
+        Err(error) => unprepared("set its parent-death signal")(error),
     }
 }
 

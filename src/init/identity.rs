@@ -25,13 +25,13 @@ pub(crate) fn take(run: &ProcessSpec) -> Result<(), InitFailure> {
         // Set here, because the caller could only do so once the program runs. An unknown size is no reason to fail.
         drop(system::size_terminal(columns, rows));
     }
-    own_streams(run.uid).map_err(unprepared("own its streams"))?;
-    system::bound_capabilities(run.capabilities).map_err(unprepared("bound its capabilities"))?;
+    own_streams(run.uid).map_err(unprepared("take ownership of its standard streams"))?;
+    system::bound_capabilities(run.capabilities).map_err(unprepared("set its capability bounding set"))?;
     system::keep_capabilities(true).map_err(unprepared("keep capabilities"))?;
-    system::set_groups(&run.groups).map_err(unprepared("join its groups"))?;
-    system::set_group(run.gid).map_err(unprepared("join its group"))?;
-    system::set_user(run.uid).map_err(unprepared("become its user"))?;
-    system::keep_capabilities(false).map_err(unprepared("let go of capabilities"))?;
+    system::set_groups(&run.groups).map_err(unprepared("set its supplementary groups"))?;
+    system::set_group(run.gid).map_err(unprepared("set its group"))?;
+    system::set_user(run.uid).map_err(unprepared("set its user"))?;
+    system::keep_capabilities(false).map_err(unprepared("drop capabilities"))?;
     system::set_capabilities(run.capabilities, run.ambient).map_err(unprepared("set its capabilities"))?;
     system::raise_ambient(run.ambient).map_err(unprepared("raise its ambient capabilities"))
 }

@@ -57,14 +57,14 @@ fn run(told: &mut Option<File>) -> Result<u8, InitFailure> {
     }
     system::hide().map_err(unprepared("hide its memory"))?;
     let (Some(id), None) = (arguments.next(), arguments.next()) else {
-        return Err(because(format!("{PROGRAM_PATH} is Mill's, and for no one else to run")));
+        return Err(because(format!("{PROGRAM_PATH} is internal to Mill, and can't be run directly")));
     };
     let file = Path::new(FOLDER).join(id);
     // A listener has opened the pipe before. Without a listener, nothing has to be reported.
     *told = system::open_for_writing(&beside(&file, TOLD)).ok();
-    let bytes = std::fs::read(&file).map_err(unprepared("read what to run"))?;
+    let bytes = std::fs::read(&file).map_err(unprepared("read the command"))?;
     let run = ProcessSpec::decode(&bytes)
-        .map_err(|garbled| because(format!("what to run can't be read: {garbled}")))?;
+        .map_err(|garbled| because(format!("the command can't be read: {garbled}")))?;
     match run.leased {
         false if run.has_init => guard::stay_first(&run, told),
         false => Err(execute(&run)),
@@ -101,7 +101,7 @@ fn unprepared<E: std::fmt::Display>(doing: &str) -> impl FnOnce(E) -> InitFailur
 
 /// A text as the kernel takes it. Files of ours have no NUL in their texts.
 fn c_text(text: &[u8]) -> Result<CString, InitFailure> {
-    CString::new(text).map_err(unprepared("write a text for the kernel"))
+    CString::new(text).map_err(unprepared("convert a string for the kernel"))
 }
 
 /// A path as the kernel takes it.

@@ -74,7 +74,7 @@ pub fn interpreter(head: &[u8]) -> Result<Option<String>, InitFailure> {
         let mut words = line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
         // `env` takes it for a part of the name as well. Other interpreters may ignore it behind an option.
         if words.next().is_some_and(|name| name.ends_with(b"/env")) || words.next().is_none() {
-            let said = "its first line ends in a carriage return, as files from Windows have it".to_owned();
+            let said = "its first line ends in a carriage return (Windows line endings)".to_owned();
             return Err(InitFailure { kind: Kind::CarriageReturn, said });
         }
     }
@@ -109,7 +109,7 @@ pub fn unrecognized(head: &[u8]) -> InitFailure {
             (Kind::Machine, format!("it is made for {}, and this machine is {}", name(other), name(HERE)))
         }
         None if head.is_empty() => (Kind::Machine, "it is an empty file".to_owned()),
-        None if head.contains(&0) => (Kind::Machine, "it is no program for Linux".to_owned()),
+        None if head.contains(&0) => (Kind::Machine, "it isn't a Linux executable".to_owned()),
         None => (Kind::NoInterpreter, "it is a script whose first line doesn't begin with `#!`".to_owned()),
     };
     InitFailure { kind, said }
@@ -161,7 +161,7 @@ fn name(machine: u64) -> String {
         62 => "amd64",
         183 => "arm64",
         243 => "riscv64",
-        other => return format!("another kind of machine ({other})"),
+        other => return format!("another architecture ({other})"),
     }
     .to_owned()
 }

@@ -32,7 +32,7 @@ pub(crate) fn execute(arguments: &[OsString]) -> InitFailure {
     if landlock::can_scope_sockets()
         && let Err(error) = landlock::scope_sockets()
     {
-        return unprepared("keep the container from the node's abstract sockets")(error);
+        return unprepared("isolate the container from the node's abstract sockets")(error);
     }
     // As containerd finds it: in PATH, else beside containerd.
     let mut error = run(OsStr::new(SHIM_PROGRAM), arguments);

@@ -150,7 +150,7 @@ pub struct Ended {
 impl Ended {
     /// Describes an end that needs attention.
     pub fn complaint(&self) -> Option<String> {
-        let overdue = "didn't end within its grace and was killed";
+        let overdue = "didn't stop within its grace period and was killed";
         match (&self.failure, self.overdue) {
             (None, false) => None,
             (None, true) => Some(overdue.to_owned()),

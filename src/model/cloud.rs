@@ -22,7 +22,7 @@ pub enum ProviderName {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[error("it is `digitalocean` or `hetzner`")]
+#[error("expected `digitalocean` or `hetzner`")]
 pub struct UnknownProvider;
 
 /// A machine of a provider. It can have the volumes of its region.

@@ -14,7 +14,7 @@ const COVER: &str = "(secret)";
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum SecretUseError {
     /// The deploy pinned no such secret.
-    #[error("`${{secret({name})}}` has no version that this was deployed with")]
+    #[error("`${{secret({name})}}` has no version pinned by the deploy")]
     Unpinned { name: String },
     /// In a variable, an argument or a path.
     #[error("the secret `{pin}` isn't text, and only a file can hold it")]
@@ -95,7 +95,7 @@ mod tests {
         let said = |name| opened.text(name).unwrap_err().to_string();
         assert_eq!(said("bytes"), "the secret `bytes v3` isn't text, and only a file can hold it");
         assert_eq!(said("nul"), "the secret `nul v3` has a NUL in it, and only a file can hold it");
-        assert_eq!(said("other"), "`${secret(other)}` has no version that this was deployed with");
+        assert_eq!(said("other"), "`${secret(other)}` has no version pinned by the deploy");
         assert_eq!(opened.bytes("bytes").unwrap().expose(), &[0xFF, 1]);
         assert!(opened.bytes("other").is_err());
         assert!(!format!("{opened:?}").contains("hunter2"));

@@ -49,19 +49,19 @@ pub enum ImageError {
     Empty,
     /// A repository path that no registry accepts.
     #[error(
-        "`{repository}` is no repository: lower-case letters, digits and single `.`, `_`, `-`, `/` between them"
+        "invalid repository `{repository}`: expected lower-case letters, digits and single `.`, `_`, `-`, `/` between them"
     )]
     Repository { repository: String },
     /// A tag that no registry accepts.
     #[error(
-        "`{tag}` is no tag: at most 128 letters, digits, `.`, `_`, `-`, starting with none of the last two signs"
+        "invalid tag `{tag}`: expected at most 128 letters, digits, `.`, `_`, `-`, not starting with `.` or `-`"
     )]
     Tag { tag: String },
     /// A digest that isn't `sha256:` and 64 digits.
-    #[error("`{digest}` is no digest: `sha256:` and 64 hexadecimal digits")]
+    #[error("invalid digest `{digest}`: expected `sha256:` and 64 hexadecimal digits")]
     Digest { digest: String },
     /// A registry that is no `host` or `host:port`.
-    #[error("`{registry}` is no registry: a host name or address, with a port if need be")]
+    #[error("invalid registry `{registry}`: expected a host name or address, with an optional port")]
     Registry { registry: String },
 }
 

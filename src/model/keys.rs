@@ -99,7 +99,7 @@ pub struct ShareScheme {
 
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error(
-    "it is NEEDED/SHARES, such as 3/5, with {SHARES_MAX} shares at most and no more needed than there are"
+    "expected NEEDED/SHARES, such as 3/5, with at most {SHARES_MAX} shares and NEEDED no greater than SHARES"
 )]
 pub struct ShareSchemeError;
 

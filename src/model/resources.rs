@@ -89,10 +89,10 @@ impl fmt::Display for Millicores {
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum SizeError {
     /// Not a number with a unit.
-    #[error("a size is a whole number with a unit: \"512M\", \"2G\" (K, M, G, T, 1024-based)")]
+    #[error("a size is an integer with a unit: \"512M\", \"2G\" (K, M, G, T, 1024-based)")]
     Form,
     /// More than 64 bits hold.
-    #[error("a size this large can't be meant")]
+    #[error("the size is too large")]
     TooLarge,
 }
 

@@ -42,26 +42,26 @@ macro_rules! texts {
 }
 
 texts! {
-    ProjectName "What one config file describes." { "pattern": LABEL, "maxLength": NAME_LENGTH_MAX }
+    ProjectName "A project's name." { "pattern": LABEL, "maxLength": NAME_LENGTH_MAX }
     ProjectPattern "A project's name, or the beginning of names followed by `*`." { "pattern": "^[a-z0-9][a-z0-9-]*[*]?$" }
     WorkloadName "A service or a task within its project." { "pattern": LABEL, "maxLength": NAME_LENGTH_MAX }
-    NodeName "What people call a machine." { "pattern": LABEL, "maxLength": NAME_LENGTH_MAX }
+    NodeName "A node's name." { "pattern": LABEL, "maxLength": NAME_LENGTH_MAX }
     PortName "A declared port within its service." { "pattern": LABEL, "maxLength": NAME_LENGTH_MAX }
     VolumeName "A volume within its project." { "pattern": LABEL, "maxLength": NAME_LENGTH_MAX }
     ReceiverName "Name of a receiver of notifications." { "pattern": LABEL, "maxLength": NAME_LENGTH_MAX }
-    TokenName "What people call a token." { "pattern": LABEL, "maxLength": NAME_LENGTH_MAX }
+    TokenName "A token's name." { "pattern": LABEL, "maxLength": NAME_LENGTH_MAX }
     AllocId "One placed instance of a service or task: `web-7k2f`." { "pattern": ALLOC }
     SpecHash "The hash of everything that a running container depends on." { "pattern": "^[0-9a-fA-F]{64}$" }
     Digest "The SHA-256 of a blob or manifest." { "pattern": "^sha256:[0-9a-f]{64}$" }
-    RegistryHost "A registry by its host, with a port if need be." { "minLength": 1 }
-    ImageRef "Where an image is: `registry.example.com:5000/team/web:v1`, or with `@sha256:…`." { "minLength": 1 }
-    SecretName "What a secret is called in a config." { "pattern": SECRET, "maxLength": SECRET_NAME_LENGTH_MAX }
+    RegistryHost "A registry's host, with an optional port." { "minLength": 1 }
+    ImageRef "An image reference: `registry.example.com:5000/team/web:v1`, or with `@sha256:…`." { "minLength": 1 }
+    SecretName "A secret's name in a config." { "pattern": SECRET, "maxLength": SECRET_NAME_LENGTH_MAX }
     SecretId "`NAME` of a shared secret, `PROJECT/NAME` of one project's." {
         "pattern": "^([a-z0-9]([a-z0-9-]*[a-z0-9])?/)?[A-Za-z0-9_][A-Za-z0-9._-]*$"
     }
-    Roles "What a node does in the cluster." { "enum": ["primary", "secondary", "primary,secondary"] }
-    LabelName "What a label of a node is called." { "pattern": "^[A-Za-z0-9._/-]+$", "maxLength": LABEL_CHARS_MAX }
-    LabelValue "What a label is on one node." { "pattern": "^[A-Za-z0-9._/-]+$", "maxLength": LABEL_CHARS_MAX }
+    Roles "A node's roles in the cluster." { "enum": ["primary", "secondary", "primary,secondary"] }
+    LabelName "The name of a node label." { "pattern": "^[A-Za-z0-9._/-]+$", "maxLength": LABEL_CHARS_MAX }
+    LabelValue "The value of a node label." { "pattern": "^[A-Za-z0-9._/-]+$", "maxLength": LABEL_CHARS_MAX }
     MeshPublicKey "A node's public key in the mesh, in base64." { "pattern": "^[A-Za-z0-9+/]{43}=$" }
     TlsKeyPin "The SHA-256 of a node's public TLS key, in base64." { "pattern": "^[A-Za-z0-9+/]{43}=$" }
     StatusCodes "HTTP status codes: `200`, or a range such as `200-299`." { "pattern": "^[2-5][0-9]{2}(-[2-5][0-9]{2})?$" }

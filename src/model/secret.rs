@@ -31,7 +31,7 @@ pub enum SecretNameError {
     /// Begins like an option or a hidden file.
     #[error("a secret's name begins with a letter, a digit or `_`")]
     Border,
-    #[error("`{project}` is no project's name")]
+    #[error("invalid project name `{project}`")]
     Project { project: String },
 }
 

@@ -19,7 +19,7 @@ pub struct StatusCodes {
 
 /// A text that is no range of status codes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-#[error("it is a number from 200 to 599, or a range such as 200-299")]
+#[error("expected a number from 200 to 599, or a range such as 200-299")]
 pub struct StatusCodesError;
 
 impl StatusCodes {

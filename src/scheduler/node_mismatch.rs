@@ -98,7 +98,7 @@ impl fmt::Display for NodeMismatch {
             Self::Previews => write!(f, "already runs {PREVIEWS_PER_NODE_MAX} containers of previews"),
             Self::NoServer => f.write_str("isn't known as a server of the provider"),
             Self::CloudVolumes { max } => {
-                write!(f, "would have more than the {max} cloud volumes that a server takes")
+                write!(f, "would exceed the limit of {max} cloud volumes per server")
             }
             Self::OtherNode { wanted } => write!(f, "it belongs on {wanted}"),
             Self::Mount { source } => write!(f, "its `allow-mounts` doesn't have {source}"),

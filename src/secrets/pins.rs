@@ -10,7 +10,7 @@ use crate::secret_index::SecretIndex;
 
 /// A name that means nothing to the project that uses it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Error)]
-#[error("`{workload}` uses the secret `{name}`, and there is none")]
+#[error("`{workload}` uses the secret `{name}`, which doesn't exist")]
 pub struct UnknownSecret {
     /// The service or task that uses it.
     pub workload: WorkloadName,

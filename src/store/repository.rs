@@ -163,7 +163,7 @@ fn open_with_passphrase(
     let store = if is_new {
         if has_key_file {
             return Err(StoreError::failed(
-                "the place has the keys of a repository, but not its file `config`",
+                "the location has a repository's keys, but not its `config` file",
             ));
         }
         let created = closed(backend).map_err(explain)?.init(

@@ -57,9 +57,9 @@ fn step(view: &View<'_>, id: &VolumeId, volume: &Volume, disk: &CloudDisk) -> Op
         }
         DiskPhase::Detaching(_) | DiskPhase::Fencing(_) => format!("the provider to detach it from {node}"),
         _ if is_away(view.cluster, &view.down, volume.node) && !is_in_use(view, id) => {
-            format!("a node in place of {node}, which is away")
+            format!("a node to replace {node}, which is unavailable")
         }
-        DiskPhase::Leaving(_) => format!("its users to end, and {node} to unmount it"),
+        DiskPhase::Leaving(_) => format!("its containers to stop, and {node} to unmount it"),
         DiskPhase::Attaching if disk.block.is_none() => "the provider to create it".to_owned(),
         DiskPhase::Attaching => format!("the provider to attach it, and {node} to mount it"),
         DiskPhase::Mounted if disk.usable < Some(needed) => format!("its enlargement to {needed}"),
@@ -77,13 +77,13 @@ fn hint(view: &View<'_>, id: &VolumeId, volume: &Volume, disk: &CloudDisk) -> St
     let (node, seconds) = (&volume.node_name, view.timings.disk_failover_after.as_secs());
     match disk.phase {
         _ if view.cluster.provider.is_none() => {
-            "`mill provider set` lets this cluster take the volume, also from the cluster of its backup, should that still run".to_owned()
+            "`mill provider set` lets this cluster take over the volume, even if the cluster that made the backup still runs".to_owned()
         }
-        DiskPhase::Fencing(_) => format!("if you know that {node} is off, `mill volume release {id} --force` goes on without the provider's word"),
+        DiskPhase::Fencing(_) => format!("if you know that {node} is off, `mill volume release {id} --force` continues without the provider's confirmation"),
         _ if is_away(view.cluster, &view.down, volume.node) => {
-            format!("it leaves a node that is down for {seconds} s, or now by `mill volume release {id}`")
+            format!("the volume is released once its node has been down for {seconds} s, or now with `mill volume release {id}`")
         }
-        DiskPhase::Leaving(_) | DiskPhase::Detaching(_) => format!("`mill volume cancel {id}` lets its services go on at {node}"),
-        DiskPhase::Attaching | DiskPhase::Mounted => "it is tried again; `mill provider show` tries the token, and names each node's server".to_owned(),
+        DiskPhase::Leaving(_) | DiskPhase::Detaching(_) => format!("`mill volume cancel {id}` lets its services continue on {node}"),
+        DiskPhase::Attaching | DiskPhase::Mounted => "Mill keeps retrying; `mill provider show` tests the token, and shows each node's server".to_owned(),
     }
 }

@@ -65,7 +65,7 @@ pub fn event(cluster: &Cluster, event: &mill_fsm::Event) -> Event {
             Event { alloc, node: Some(node), message, ..of(Kind::AllocPlaced, *deploy, workload) }
         }
         EventKind::AllocStopping { deploy, workload, alloc, reason } => {
-            let message = format!("{alloc} is to stop: {}", stop_words(*reason));
+            let message = format!("{alloc} will be stopped: {}", stop_words(*reason));
             Event { alloc: Some(alloc.clone()), message, ..of(Kind::AllocStopping, *deploy, workload) }
         }
         EventKind::AllocChanged { deploy, workload, alloc, phase, incarnation, failure, .. } => {
@@ -87,7 +87,7 @@ fn of_node(cluster: &Cluster, empty: Event, what: &EventKind) -> Event {
             (node_name(cluster, *node), Kind::NodeDraining, "is draining")
         }
         EventKind::NodeDraining { node, .. } => {
-            (node_name(cluster, *node), Kind::NodeResumed, "takes work again")
+            (node_name(cluster, *node), Kind::NodeResumed, "accepts allocs again")
         }
         EventKind::NodeRemoved { name, .. } => (name.clone(), Kind::NodeRemoved, "left the cluster"),
         _ => return empty,
@@ -114,12 +114,12 @@ fn secret_deleted(empty: Event, secret: &SecretId, by: &str) -> Event {
 }
 
 fn task_spawned(empty: Event, workload: &Workload, alloc: &AllocId, by: &str) -> Event {
-    let message = format!("{alloc} is to be run{}", asked_by(by));
+    let message = format!("{alloc} was requested{}", asked_by(by));
     Event { kind: word(Kind::TaskSpawned), message, ..of_task(empty, workload, alloc) }
 }
 
 fn task_called_off(empty: Event, workload: &Workload, alloc: &AllocId) -> Event {
-    let message = format!("{alloc} was killed before it had a place");
+    let message = format!("{alloc} was killed before it was placed");
     Event { kind: word(Kind::TaskCalledOff), message, ..of_task(empty, workload, alloc) }
 }
 
@@ -141,7 +141,7 @@ fn overdue(cluster: &Cluster, alloc: &AllocId, phase: Phase, run: Incarnation) -
     let end = cluster.allocs.get(alloc).and_then(|alloc| alloc.status.last_end.as_ref());
     let is_end = matches!(phase, Phase::Waiting | Phase::Stopped | Phase::Failed);
     match end.is_some_and(|end| is_end && end.incarnation == run && end.overdue) {
-        true => ", killed because it didn't end within its grace",
+        true => ", killed because it didn't stop within its grace period",
         false => "",
     }
 }
@@ -187,26 +187,26 @@ const fn deploy_words(started: bool, outcome: Option<Outcome>) -> (Kind, &'stati
 
 const fn step_words(change: Change, state: StepState) -> (Kind, &'static str) {
     match (state, change) {
-        (StepState::Waiting, _) => (Kind::ServiceWaiting, "is to be changed"),
+        (StepState::Waiting, _) => (Kind::ServiceWaiting, "is waiting to be updated"),
         (StepState::Rolling, Change::Remove) => (Kind::ServiceRolling, "is being stopped"),
         (StepState::Rolling, Change::Run) => (Kind::ServiceRolling, "is run"),
         (StepState::Rolling, _) => (Kind::ServiceRolling, "is being changed"),
-        (StepState::RollingBack, _) => (Kind::ServiceRollingBack, "is going back"),
+        (StepState::RollingBack, _) => (Kind::ServiceRollingBack, "is rolling back"),
         (StepState::Done, Change::Nothing) => (Kind::ServiceUnchanged, "is unchanged"),
         (StepState::Done, Change::Remove) => (Kind::ServiceRemoved, "is removed"),
         (StepState::Done, _) => (Kind::ServiceDone, "is done"),
-        (StepState::RolledBack, _) => (Kind::ServiceRolledBack, "is as before"),
+        (StepState::RolledBack, _) => (Kind::ServiceRolledBack, "is rolled back"),
         (StepState::Skipped, _) => (Kind::ServiceSkipped, "is skipped"),
     }
 }
 
 const fn stop_words(reason: StopReason) -> &'static str {
     match reason {
-        StopReason::Replaced => "a newer version takes its place",
+        StopReason::Replaced => "a newer version replaces it",
         StopReason::RolledBack => "its version is rolled back",
-        StopReason::Surplus => "fewer replicas are wanted",
+        StopReason::Surplus => "its service is scaled down",
         StopReason::Removed => "its service is removed",
         StopReason::Killed => "it was killed on request",
-        StopReason::Moved => "a replica on another node takes its place",
+        StopReason::Moved => "a replica on another node replaces it",
     }
 }

@@ -62,7 +62,7 @@ fn unplaced(view: &View<'_>, spawn: &Spawn) -> Task {
             since: at,
             ended_at: Some(at),
             exit_code: Some(SIGNALLED + SIGTERM),
-            reason: Some("killed before it had a place".to_owned()),
+            reason: Some("killed before it was placed".to_owned()),
             ..asked
         },
         None => Task {
@@ -172,7 +172,7 @@ fn words(stop: StopReason) -> String {
         StopReason::Killed => "killed",
         StopReason::Removed => "its project was undeployed",
         StopReason::Replaced | StopReason::RolledBack | StopReason::Surplus | StopReason::Moved => {
-            "its deploy was called off"
+            "its deploy was cancelled"
         }
     }
     .to_owned()

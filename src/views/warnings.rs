@@ -148,8 +148,10 @@ fn file_server_warnings(view: &View<'_>, node: &NodeName, server: &str) -> Vec<W
         waiting.entry(&alloc.workload.project).or_default().insert(alloc.workload.to_string());
     }
     let warning = |(project, names): (&ProjectName, BTreeSet<String>)| {
-        let detail =
-            format!(": {server}; on {node} reads and writes wait in {}", Vec::from_iter(names).join(", "));
+        let detail = format!(
+            ": {server}; on {node} reads and writes are blocked in {}",
+            Vec::from_iter(names).join(", ")
+        );
         Warning::new(Alarm::FileServer, &format!("{server} for {project} on {node}"), detail)
             .in_project(project)
     };

@@ -38,7 +38,7 @@ pub fn reasons(view: &View<'_>, workload: &Workload) -> Vec<Reason> {
             what: "no node can take its next replica".to_owned(),
             nodes: node_refusals(&unplaceable),
             hint: Some(match unplaceable.wants_label() {
-                Some(label) => format!("`mill node label NODE {label}` has it placed on that node"),
+                Some(label) => format!("`mill node label NODE {label}` lets it run on that node"),
                 None => failures::volume_hint(view.cluster, &workload.project, &unplaceable).unwrap_or_else(
                     || "it is placed as soon as it fits; `mill nodes` shows what is free".to_owned(),
                 ),
@@ -66,7 +66,7 @@ fn spawns(view: &View<'_>, workload: &Workload) -> Vec<Reason> {
     let waits = |unplaceable: mill_scheduler::Unplaceable, id: &AllocId| Reason {
         what: format!("no node can take {id}"),
         nodes: node_refusals(&unplaceable),
-        hint: Some(format!("it is placed as soon as it fits; `mill kill {id}` calls it off")),
+        hint: Some(format!("it is placed as soon as it fits; `mill kill {id}` cancels it")),
         ..reason(String::new())
     };
     mine.filter_map(|spawn| Some(waits(explain_spawn(view.cluster, &view.down, spawn)?, &spawn.id))).collect()
@@ -110,12 +110,12 @@ fn failing(view: &View<'_>, alloc: &Alloc) -> Option<Reason> {
             format!("start {} again, or {failover}", view.node_name(alloc.node))
         }
         Phase::Lost if is_alone(view, alloc) => format!(
-            "start {node} again; if it is off for good, `mill remove {node}` lets a successor begin",
+            "start {node} again; if it is permanently gone, `mill remove {node}` lets a replacement start",
             node = view.node_name(alloc.node)
         ),
         Phase::Lost => status.phase.advice().todo.to_owned(),
         Phase::Healthy if !status.ailment.as_ref().is_some_and(is_for_memory) => {
-            "`health host=…` sends the Host header that clients use; `status=\"200\"` takes no redirect"
+            "`health host=…` sends the Host header that clients use; `status=\"200\"` rejects redirects"
                 .to_owned()
         }
         _ => hint(status, id),
@@ -181,7 +181,7 @@ fn sealed(view: &View<'_>, alloc: &Alloc) -> Option<Reason> {
     let waits = view.moment.is_sealed
         && alloc.status.phase == Phase::Starting
         && !runnable.container().pins.is_empty();
-    let hint = Some("`mill unseal` takes shares of the root key".to_owned());
+    let hint = Some("run `mill unseal` with shares of the root key".to_owned());
     waits.then(|| Reason { hint, ..reason(format!("{} needs secrets, and the cluster is sealed", alloc.id)) })
 }
 
@@ -198,7 +198,7 @@ fn waits(view: &View<'_>, workload: &Workload) -> Option<Reason> {
         .filter(open)
         .map(|name| format!("`{name}`"))
         .collect();
-    let what = format!("deploy #{} waits for {} before it begins with it", deploy.id, on.join(", "));
+    let what = format!("deploy #{} waits for {} before updating it", deploy.id, on.join(", "));
     (!on.is_empty()).then(|| Reason { since: Some(step.since), ..reason(what) })
 }
 
@@ -212,7 +212,7 @@ fn on_trial(view: &View<'_>, workload: &Workload) -> Option<Reason> {
         (true, Some(_)) => format!("deploy #{id} compares its canaries with the old replicas"),
         (false, _) => format!("deploy #{id} watches the new replicas"),
     };
-    let hint = format!("`mill promote {project}` goes on now, and `mill deploy --cancel {id}` goes back");
+    let hint = format!("`mill promote {project}` continues now, and `mill deploy --cancel {id}` rolls back");
     Some(Reason { since: Some(trial.since), hint: Some(hint), ..reason(what) })
 }
 
@@ -231,7 +231,7 @@ fn images(view: &View<'_>, workload: &Workload) -> Vec<Reason> {
             (_, Some(pulling)) => (format!("its image is being fetched on {node}: {pulling}"), None),
             (PrefetchState::UnderWay, None) => (format!("its image is being fetched on {node}"), None),
             (PrefetchState::Failing(ReplicaFailure { failures, last }), None) => (
-                format!("its image doesn't come to {node}: {last}{}", times(failures)),
+                format!("its image can't be pulled on {node}: {last}{}", times(failures)),
                 Some(failures::hint(&last, None)),
             ),
         };
@@ -252,7 +252,7 @@ fn undone(view: &View<'_>, workload: &Workload) -> Option<Reason> {
         StepState::RolledBack => {
             format!("deploy #{id} was rolled back: {}", deploys::reason(view.cluster, last, step))
         }
-        StepState::Skipped => format!("deploy #{id} didn't begin with it: {said}"),
+        StepState::Skipped => format!("deploy #{id} skipped it: {said}"),
         _ => return None,
     };
     let alloc = match said {

@@ -288,7 +288,7 @@ impl Operation {
                 BackupOperation::CreateCopies | BackupOperation::Pass { is_last: false } => "copying",
                 BackupOperation::Pass { is_last: true } => "copying the last changes",
                 BackupOperation::Upload => "uploading",
-                BackupOperation::Retract(_) => "removing a disturbed backup",
+                BackupOperation::Retract(_) => "removing an inconsistent backup",
                 BackupOperation::Expire => "removing expired backups",
             },
             Self::Cloud(operation) => match operation {

@@ -86,7 +86,7 @@ pub enum Damage {
     #[error("the file ends before byte {expected}, up to which it was synced")]
     CutShort { expected: u64 },
     /// A sound record that doesn't make sense.
-    #[error("a record's checksum is right but its content isn't")]
+    #[error("a record has a valid checksum but invalid content")]
     Nonsense,
     /// A sound record that doesn't follow the one before it.
     #[error("entry {found} follows entry {last}")]

@@ -68,7 +68,7 @@ async fn output_of_a_failed_before_command_is_redacted() {
     let exec = ExecOutcome { code: 1, output: "login with hunter2 failed\n".to_owned() };
     let _store = deploy(&cluster.machines[0], Script { exec, ..Script::default() }).await;
     let failure = back_up(&cluster.machines[0].api(), &id()).await.failure.unwrap();
-    assert!(failure.ends_with("`before` has ended with 1: login with (secret) failed"), "{failure}");
+    assert!(failure.ends_with("`before` exited with 1: login with (secret) failed"), "{failure}");
 }
 
 #[tokio::test(start_paused = true)]

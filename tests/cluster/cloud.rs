@@ -126,7 +126,7 @@ async fn forced_release_needs_no_provider_and_spares_a_node_that_is_up() {
 async fn volume_that_a_person_has_taken_is_left_alone_and_comes_back_to_a_new_container() {
     let scene = Scene::new(44).await;
     scene.cloud.attach_all(Some(99));
-    advises(&scene.town, 2, "it is tried again").await;
+    advises(&scene.town, 2, "Mill keeps retrying").await;
     assert!(scene.cloud.all().iter().all(|volume| volume.server == Some(99)));
     scene.cloud.attach_all(None);
     scene.runs_on(0).await;

@@ -92,7 +92,7 @@ async fn a_full_disk_is_never_given_up_and_what_was_known_stays_known() {
     machine.settles().await;
     assert_eq!(machine.tags(), ["v3", "v3"]);
     let warnings = machine.api().status().await.unwrap().warnings;
-    assert!(!warnings.iter().any(|warning| warning.contains("in trouble")), "{warnings:?}");
+    assert!(!warnings.iter().any(|warning| warning.contains("has a disk error")), "{warnings:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -122,7 +122,7 @@ async fn a_deploy_that_has_no_room_for_its_records_is_rolled_back_and_says_why()
     let ended = machine.end_of(begun.id).await;
     assert_eq!(ended.state, DeployState::Failed);
     let ServiceOutcome::RolledBack { reason } = &ended.services[0].outcome else { panic!("{ended:#?}") };
-    assert!(reason.contains("its record can't be kept") && reason.contains("no storage space"), "{reason}");
+    assert!(reason.contains("its record can't be saved") && reason.contains("no storage space"), "{reason}");
     machine.settles().await;
     assert_eq!(machine.fakes.containers.running(), running);
     machine.fakes.records.be_full(false);

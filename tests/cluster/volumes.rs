@@ -100,7 +100,10 @@ async fn each_node_says_which_nodes_wait_for_a_file_server_until_it_is_back() {
     town.machines[0].end_of(town.machines[0].begin(web).await.id).await;
     town.settles().await;
     for (is_silent, expected) in [
-        (true, &["a file server doesn't answer: nas; on node-2 reads and writes wait in shop/web"][..]),
+        (
+            true,
+            &["a file server doesn't answer: nas; on node-2 reads and writes are blocked in shop/web"][..],
+        ),
         (false, &[]),
     ] {
         town.machines[1].fakes.scratch.silence_servers(is_silent);

@@ -73,8 +73,8 @@ pub(super) async fn choose<B: Backend>(
     let history = History::new(&cluster, &all);
     let found = named.map_or_else(|| history.latest(id), |named| find(&all, named));
     let Some((found, volume)) = found.and_then(|found| Some((found, found.volume()?))) else {
-        let what = named
-            .map_or_else(|| format!("of `{id}`"), |named| format!("of a volume that `{named:.64}` names"));
+        let what =
+            named.map_or_else(|| format!("of `{id}`"), |named| format!("of a volume matching `{named:.64}`"));
         return Err(ApiError::new(Code::NotFound, format!("the store has no backup {what}"))
             .hint("`mill volume backups` lists them"));
     };
@@ -157,7 +157,7 @@ async fn request<B: Backend>(
     if let Some(volume) = cluster.volumes.get(&id).filter(is_away) {
         return Err(ApiError::new(
             Code::Conflict,
-            format!("`{id}` is on {}, which is away", volume.node_name),
+            format!("`{id}` is on {}, which is unavailable", volume.node_name),
         )
         .hint(format!("`mill volume backups {id}` lists its earlier backups")));
     }
@@ -322,9 +322,9 @@ async fn in_time<B: Backend, T>(
 
 fn unusable<B: Backend>(server: &Server<B>, error: &StoreError) -> ApiError {
     let hint = match error {
-        StoreError::Passphrase => "type it again, or name a place that has no repository yet",
+        StoreError::Passphrase => "enter it again, or choose a location that has no repository yet",
         StoreError::Missing { .. } => "a directory must be mounted on every node",
-        StoreError::NoKeyFile => "copy the repository's directory `keys` back, or name another place",
+        StoreError::NoKeyFile => "restore the repository's `keys` directory, or choose another location",
         StoreError::AppendOnly
         | StoreError::Full { .. }
         | StoreError::Stalled { .. }

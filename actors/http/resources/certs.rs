@@ -50,7 +50,7 @@ async fn rotate<B: Backend>(
     let keep = keep_ms.map_or(server.timings.ca_kept, Duration::from_millis);
     if keep > server.timings.certificate_life {
         let most = server.timings.certificate_life.as_secs() / 86_400;
-        return Err(ApiError::new(Code::BadRequest, "the CA before can't be trusted for so long")
+        return Err(ApiError::new(Code::BadRequest, "the previous CA can't be trusted for that long")
             .because(format!("it is trusted for at most {most} days"))
             .hint("tokens can be given the new fingerprint in that time: `mill login`"));
     }
@@ -63,7 +63,7 @@ async fn rotate<B: Backend>(
     };
     let fingerprint = match Trust::from_pem(&certificate) {
         Ok(Trust::Certificate(ca)) => Fingerprint::of(&ca),
-        Ok(Trust::Pinned(_)) | Err(_) => return Err(unreadable(&"the new CA's certificate is none")),
+        Ok(Trust::Pinned(_)) | Err(_) => return Err(unreadable(&"the new CA's certificate is invalid")),
     };
     let rotated = RotatedCa { fingerprint: fingerprint.to_string(), previous_until: until };
     let caller = caller.answering(&rotated);
@@ -74,5 +74,5 @@ async fn rotate<B: Backend>(
 fn unreadable(error: &dyn std::fmt::Display) -> ApiError {
     ApiError::new(Code::Crashed, "the node's certificates can't be read")
         .because(error.to_string())
-        .hint("are the files in `keys/` of its data directory those that Mill wrote?")
+        .hint("check that the files in `keys/` of its data directory weren't modified")
 }

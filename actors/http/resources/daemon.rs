@@ -62,7 +62,7 @@ async fn doctor<B: Backend>(Call { server, cluster: visible, .. }: Call<B>) -> A
 fn nodes(apart: &[[NodeName; 2]]) -> Finding {
     let pairs: Vec<String> = apart.iter().map(|[one, other]| format!("{one} and {other}")).collect();
     match pairs.is_empty() {
-        true => Finding::ok(Check::Nodes, "all that are up reach each other"),
+        true => Finding::ok(Check::Nodes, "all nodes that are up reach each other"),
         false => {
             let what = format!("{} don't reach each other", pairs.join(", "));
             Finding::warn(Check::Nodes, what, Check::Nodes.advice().todo)
@@ -76,7 +76,7 @@ fn certificates(cluster: &Cluster, now: Timestamp, timings: &Timings) -> Option<
     let is_issued = |host: &HostCertificate| host.issued.is_some();
     match problems.is_empty() {
         true if !cluster.certificates.hosts.values().any(is_issued) => None,
-        true => Some(Finding::ok(Check::Certificates, "those of all websites are valid")),
+        true => Some(Finding::ok(Check::Certificates, "all hosts have valid certificates")),
         false => {
             let fix = Check::Certificates.advice().todo;
             Some(Finding::warn(Check::Certificates, problems.join(". "), fix))
@@ -93,17 +93,17 @@ fn voters(quorum: &Quorum) -> Finding {
             format!("{leader} leads, {} of {} voters are up", up.len(), quorum.voters.len()),
         ),
         None if up.len() >= quorum.needed() => {
-            Finding::warn(Check::Quorum, "no node leads at the moment", "wait some seconds, and look again")
+            Finding::warn(Check::Quorum, "there is no leader at the moment", "check again in a few seconds")
         }
         None => Finding::fail(
             Check::Quorum,
             format!(
-                "{} of {} voters are needed, and up are {}",
+                "{} of {} voters are needed; voters up: {}",
                 quorum.needed(),
                 quorum.voters.len(),
                 up.join(", ")
             ),
-            format!("start {away} again; if that can't be, `mill recover` on a node that is left"),
+            format!("start {away} again; if that isn't possible, run `mill recover` on a surviving node"),
         ),
     }
 }
@@ -128,7 +128,7 @@ pub(super) fn is_free<B: Backend>(server: &Server<B>) -> Result<(), ApiError> {
     }
     Err(ApiError::new(Code::Conflict, "this node belongs to a cluster already")
         .because(format!("its data is in {}", server.data_dir().display()))
-        .hint("`mill status` shows the cluster; if its token is lost, `mill token create --role admin`, as root here, makes another"))
+        .hint("`mill status` shows the cluster; if its token is lost, run `mill token create --role admin` here as root"))
 }
 
 /// Completes the work even if the caller has hung up.
@@ -136,7 +136,7 @@ pub(super) async fn to_its_end<T: Send + 'static>(
     work: impl Future<Output = Result<T, ApiError>> + Send + 'static,
 ) -> Result<T, ApiError> {
     tokio::spawn(work).await.unwrap_or_else(|_| {
-        Err(ApiError::new(Code::Crashed, "the daemon failed over it")
-            .hint("its log says more; the same may be tried again"))
+        Err(ApiError::new(Code::Crashed, "the daemon hit an internal error")
+            .hint("see the daemon's log for details; it is safe to try again"))
     })
 }

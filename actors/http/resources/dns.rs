@@ -40,7 +40,7 @@ fn answer(cluster: &Cluster, rotation: &Rotation, query: &DnsQuery) -> Result<Dn
                 || "containers".to_owned(),
                 |project| format!("containers of project `{project}`"),
             );
-            notes.push(format!("{whose} complete `{asked}` to this name"));
+            notes.push(format!("{whose} expand `{asked}` to this name"));
             name
         }
         None => asked,
@@ -57,11 +57,18 @@ fn answer(cluster: &Cluster, rotation: &Rotation, query: &DnsQuery) -> Result<Dn
             notes.push("it has no address: other names are below it, or its service was removed".to_owned());
         }
         (DnsSource::Cluster, None) => {}
-        (_, Some(service)) => notes
-            .push(format!("it is a website of the project; the service is `{}`", dns::service_name(service))),
-        (DnsSource::Missing, None) => notes.push("no other name server is asked for it".to_owned()),
+        (_, Some(service)) => notes.push(format!(
+            "it is an ingress host of the project; the service is `{}`",
+            dns::service_name(service)
+        )),
+        (DnsSource::Missing, None) => {
+            notes.push("the query isn't forwarded to other name servers".to_owned());
+        }
         (DnsSource::Forwarded, None) => {
-            notes.push("the name servers in `/etc/resolv.conf` of the container's node are asked".to_owned());
+            notes.push(
+                "the query is forwarded to the name servers in `/etc/resolv.conf` of the container's node"
+                    .to_owned(),
+            );
         }
     }
     if source != DnsSource::Cluster {
@@ -90,8 +97,8 @@ fn read_name(typed: &str) -> Result<String, ApiError> {
     if name.len() <= NAME_BYTES_MAX && name.split('.').all(is_label) {
         return Ok(name);
     }
-    Err(ApiError::new(Code::BadRequest, "that is no name in DNS")
-        .because("a name has labels of letters, digits, `-` and `_`, set apart by dots")
+    Err(ApiError::new(Code::BadRequest, "invalid DNS name")
+        .because("a name has labels of letters, digits, `-` and `_`, separated by dots")
         .hint("leave out scheme and port; the service `shop/db` is `db.shop`"))
 }
 
@@ -115,10 +122,10 @@ fn completed<'a>(
         let names: Vec<String> = found.into_iter().map(|(name, _)| name).collect();
         return Err(ApiError::new(
             Code::Ambiguous,
-            format!("`{asked}` means another service in each project"),
+            format!("`{asked}` resolves to a different service in each project"),
         )
         .because(format!("there are {}", names.join(", ")))
-        .hint("name the project of the container that asks: `--project`"));
+        .hint("choose the project of the querying container with `--project`"));
     }
     let in_domain = format!("{asked}.{DOMAIN}");
     // The short name of a website isn't the table's, and the node's name servers know it.

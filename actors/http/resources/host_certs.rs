@@ -50,7 +50,7 @@ async fn add<B: Backend>(
     let unusable =
         |why: String| ApiError::new(Code::BadRequest, "the certificate can't be used").because(why);
     let checked = CheckedCertificate::read(&chain, &key).map_err(|error| {
-        unusable(error.to_string()).hint("it takes the files that nginx would: the chain, and its key")
+        unusable(error.to_string()).hint("use the same files as for nginx: the certificate chain and its key")
     })?;
     let (from, until, key) =
         (checked.validity.from, checked.validity.until, SecretBox::new(key.into_bytes()));
@@ -97,9 +97,9 @@ async fn remove<B: Backend>(Call { server, caller, .. }: Call<B>, host: String) 
 
 fn seal(seal: &impl Seal, name: &str, key: &SecretBox<Vec<u8>>) -> Result<Arc<[u8]>, ApiError> {
     seal.seal(&label(name), key).map(Arc::from).map_err(|error| {
-        ApiError::new(Code::Unavailable, "the key can't be sealed")
+        ApiError::new(Code::Unavailable, "the key can't be encrypted")
             .because(error.to_string())
-            .hint("is `keys/cluster.key` in the node's data directory as Mill wrote it?")
+            .hint("check that `keys/cluster.key` in the node's data directory wasn't modified")
     })
 }
 

@@ -112,11 +112,11 @@ pub(super) fn unstored<B: Backend>(server: &Server<B>, error: &BlobError) -> Api
         BlobError::NoRoom { .. } => (
             Code::TooLarge,
             format!(
-                "make room on {node}; `mill image delete` removes old versions. The next push goes on where this one stopped"
+                "free disk space on {node}; `mill image delete` removes old versions. The next push resumes where this one stopped"
             ),
         ),
         BlobError::Unusable { .. } => (Code::Conflict, "upload the whole layer".to_owned()),
-        BlobError::Io { .. } => (Code::Crashed, format!("`mill doctor` on {node} looks at its disk")),
+        BlobError::Io { .. } => (Code::Crashed, format!("`mill doctor` on {node} checks its disk")),
     };
     ApiError::new(code, format!("{node} can't store the image")).because(error_chain(error)).hint(hint)
 }

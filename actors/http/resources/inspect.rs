@@ -43,8 +43,8 @@ async fn one<B: Backend>(Call { server, caller, cluster, .. }: Call<B>, name: St
     let inspected = describe(&server, &view, trees, &thing);
     let mut inspected = inspected.ok_or_else(|| {
         ApiError::new(Code::NotFound, format!("{thing} is gone"))
-            .because("nothing of it is left to be shown")
-            .hint("`mill services` and `mill allocs --all` list what there is")
+            .because("the object no longer exists")
+            .hint("`mill services` and `mill allocs --all` list the available names")
     })?;
     if let Inspected::Deploy { progress, .. } = &mut inspected {
         for progress in progress {

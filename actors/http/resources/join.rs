@@ -64,8 +64,8 @@ async fn join<B: Backend>(Call { server, caller, .. }: Call<B>, request: JoinReq
         _ => None,
     };
     let node = node.ok_or_else(|| {
-        ApiError::new(Code::Conflict, "the machine was taken in, and removed before it could be told")
-            .hint("let it join again")
+        ApiError::new(Code::Conflict, "the machine was admitted, but removed before the join completed")
+            .hint("join the machine again")
     })?;
     let shared = newest_keys(&server, shared).await?;
     // A node that only runs containers needs no key that signs certificates.
@@ -102,7 +102,7 @@ fn sign<B: Backend>(
     certificate.map_err(|error| {
         ApiError::new(Code::Unavailable, "this node can't sign the machine's certificate")
             .because(error.to_string())
-            .hint("let it join at a node whose roles include `primary`: `mill nodes`")
+            .hint("join through a node whose roles include `primary`: `mill nodes`")
     })
 }
 
@@ -154,14 +154,14 @@ fn check(
     if behind.max(ahead) > skew_max {
         let by = humantime::format_duration(Duration::from_secs(behind.max(ahead).as_secs()));
         let whither = if behind > ahead { "behind" } else { "ahead of" };
-        return Err(ApiError::new(Code::Conflict, "this machine's clock is wrong, or the cluster's")
-            .because(format!("it is {by} {whither} the cluster's; certificates wouldn't be believed"))
-            .hint("set it, and have a time service keep it so: `timedatectl set-ntp true`"));
+        return Err(ApiError::new(Code::Conflict, "this machine's clock differs from the cluster's")
+            .because(format!("it is {by} {whither} the cluster's; certificates would be rejected"))
+            .hint("set the clock, and enable time synchronisation: `timedatectl set-ntp true`"));
     }
     if let Some(clash) = cluster.networks.clash(&request.networks) {
-        return Err(ApiError::new(Code::Conflict, "this machine uses a network of the cluster's already")
+        return Err(ApiError::new(Code::Conflict, "a network of this machine overlaps with the cluster's")
             .because(clash.to_string())
-            .hint("take the machine off that network; which ones a cluster has is settled by `mill init`"));
+            .hint("take the machine off that network; the cluster's networks are set by `mill init`"));
     }
     if let Some(range) = cluster.settings.container_network
         && let Some(used) = request
@@ -169,14 +169,14 @@ fn check(
             .iter()
             .find(|used| overlap(&range, used) && used.prefix_len() >= *RANGE_PREFIXES.start())
     {
-        return Err(ApiError::new(Code::Conflict, "this machine uses a network of the cluster's already")
+        return Err(ApiError::new(Code::Conflict, "a network of this machine overlaps with the cluster's")
             .because(format!("the container network, {range}, overlaps with {used}"))
             .hint("take the machine off that network, or change the range with `mill settings container-network=…`"));
     }
     if let Some(why) = request.no_mesh.as_ref().filter(|_| cluster.networks.mesh.is_some()) {
-        return Err(ApiError::new(Code::Conflict, "this machine can take no part in the cluster's mesh")
+        return Err(ApiError::new(Code::Conflict, "this machine can't join the cluster's mesh")
             .because(why.clone())
-            .hint("`modprobe tun` may help; only a cluster made with `mill init --mesh none` goes without"));
+            .hint("try `modprobe tun`; the mesh is required unless the cluster was created with `mill init --mesh none`"));
     }
     Ok(())
 }

@@ -56,6 +56,6 @@ fn parse(text: &str) -> Answer<(ProjectName, Option<WorkloadName>)> {
     let (project, name) = text.split_once('/').map_or((text, None), |(project, name)| (project, Some(name)));
     let read = || Ok((project.parse()?, name.map(str::parse).transpose()?));
     read().map_err(|error: mill_model::names::NameError| {
-        ApiError::new(Code::BadRequest, "the query names nothing that can exist").because(error.to_string())
+        ApiError::new(Code::BadRequest, "invalid name in the query").because(error.to_string())
     })
 }

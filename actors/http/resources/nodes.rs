@@ -40,9 +40,9 @@ async fn label<B: Backend>(
     request: LabelRequest,
 ) -> Answer<Node> {
     if let Some(both) = request.unset.iter().find(|label| request.set.contains_key(*label)) {
-        return Err(ApiError::new(Code::BadRequest, format!("what is to become of the label `{both}`?"))
-            .because("it is given and taken away by one request")
-            .hint("do one of both: what is given takes the place of what was there"));
+        return Err(ApiError::new(Code::BadRequest, format!("conflicting changes to the label `{both}`"))
+            .because("the request both sets and removes it")
+            .hint("either set or remove it: setting a label replaces its value"));
     }
     let cluster = server.cluster();
     let node = lookup::node(&cluster, &name)?;

@@ -78,7 +78,7 @@ async fn set<B: Backend>(
     let listed = in_time(&server, server.backend.cloud().servers(&account)).await.map_err(|error| {
         let hint = match error.is_about_token() {
             true => "the token must be allowed to read servers, and to read and change volumes",
-            false => "every node that may lead must reach its API",
+            false => "every primary node must reach the provider's API",
         };
         ApiError::new(Code::Conflict, format!("the servers at {} can't be listed", account.provider))
             .because(error_chain(&error))
@@ -187,7 +187,7 @@ fn release_command<B: Backend>(
         return Ok(disk.next_node().map(|_| cluster.disk_step(group, DiskStep::Stay)));
     }
     let to = to.map_err(|reasons| {
-        ApiError::new(Code::Unplaceable, format!("`{id}` has no node to go to"))
+        ApiError::new(Code::Unplaceable, format!("no node is available for `{id}`"))
             .because(reasons)
             .hint("`mill nodes` shows what is free, `mill provider show` the regions")
     })?;
@@ -200,7 +200,7 @@ fn release_command<B: Backend>(
         (Some(user), _) if user.is_task => {
             return Err(conflict(
                 format!("the task {} runs with `{id}`", user.id),
-                format!("wait for its end, or `mill kill {}`", user.id),
+                format!("wait for it to finish, or `mill kill {}`", user.id),
             ));
         }
         (Some(user), true) => {

@@ -96,13 +96,13 @@ fn moving_replica(cluster: &Cluster, moving: &MovingReplica) -> Option<ReplicaMo
 
 fn failure(cluster: &Cluster, id: &AllocId) -> String {
     // It has gone since, or is of a project that the caller doesn't see.
-    let Some(alloc) = cluster.allocs.get(id) else { return "a replica found no successor".to_owned() };
+    let Some(alloc) = cluster.allocs.get(id) else { return "a replica couldn't be replaced".to_owned() };
     let failed = successors(cluster, alloc).find_map(|other| {
         let failure = other.status.last_end.as_ref()?.failure.as_ref()?;
         Some(format!("{} on {}: {failure}", other.id, node_name(cluster, other)?))
     });
     let what = failed.unwrap_or_else(|| "it wasn't healthy in time".to_owned());
-    format!("{id} of {} stays, since its successor failed: {what}", alloc.workload)
+    format!("{id} of {} stays, since its replacement failed: {what}", alloc.workload)
 }
 
 /// Returns the younger replicas of the same version, the youngest first.

@@ -33,11 +33,11 @@ async fn recover<B: Backend>(Call { server, .. }: Call<B>) -> Answer<Recovery> {
     if let Some(leader) = quorum.leader {
         return Err(ApiError::new(Code::Conflict, "the cluster needs no recovery")
             .because(format!("it has a leader, {leader}"))
-            .hint("`mill remove NODE` takes a node out of it that is down for good"));
+            .hint("`mill remove NODE` removes a node that is permanently down"));
     }
     if server.backend.shared()?.ca_key.is_none() {
         return Err(ApiError::new(Code::Conflict, format!("{} can't lead", quorum.node))
-            .because("it runs containers only, and hasn't the keys of the cluster")
+            .because("it runs containers only, and doesn't have the cluster's keys")
             .hint("recover at a node whose roles include `primary`: `mill nodes`"));
     }
     server.refuse_if_another_knows_more(&quorum).await?;
@@ -77,7 +77,7 @@ async fn backup<B: Backend>(Call { server, caller, .. }: Call<B>) -> Answer<Back
         ApiError::new(Code::Crashed, "the state can't be read").because(error.to_string())
     })?;
     backup.ok_or_else(|| {
-        ApiError::new(Code::Conflict, "this node hasn't all keys of the cluster")
+        ApiError::new(Code::Conflict, "this node doesn't have all of the cluster's keys")
             .because("it runs containers only")
             .hint("make the backup on a node whose roles include `primary`: `mill nodes`")
     })
@@ -91,8 +91,8 @@ async fn restore<B: Backend>(Call { server, .. }: Call<B>, request: RestoreReque
 
 fn not_taken(quorum: &Quorum) -> ApiError {
     ApiError::new(Code::Unavailable, format!("{} doesn't lead", quorum.node))
-        .because("its log couldn't be used, or another node leads by now")
-        .hint("`mill doctor` and the daemon's log say more; it can be tried again")
+        .because("its Raft log couldn't be used, or another node has become the leader")
+        .hint("see `mill doctor` and the daemon's log for details; it is safe to try again")
 }
 
 impl<B: Backend> Server<B> {
@@ -124,11 +124,12 @@ impl<B: Backend> Server<B> {
         let end = |quorum: &Quorum| (quorum.log_term, quorum.log_index);
         let others = join_all(asked).await.into_iter().flatten();
         match others.max_by_key(end).filter(|other| end(other) > end(here)) {
-            Some(other) => {
-                Err(ApiError::new(Code::Conflict, format!("{} knows more than {}", other.node, here.node))
-                    .because("its log goes on after the end of this one")
-                    .hint(format!("run `mill recover` on {}", other.node)))
-            }
+            Some(other) => Err(ApiError::new(
+                Code::Conflict,
+                format!("{} has newer state than {}", other.node, here.node),
+            )
+            .because("its Raft log is ahead of this node's")
+            .hint(format!("run `mill recover` on {}", other.node))),
             None => Ok(()),
         }
     }

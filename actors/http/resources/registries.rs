@@ -47,9 +47,9 @@ async fn set<B: Backend>(
     let mut sealed = vec![];
     let command = || {
         sealed = server.backend.seal().seal(&logins::label(&host), &password).map_err(|error| {
-            ApiError::new(Code::Unavailable, "the password can't be sealed")
+            ApiError::new(Code::Unavailable, "the password can't be encrypted")
                 .because(error.to_string())
-                .hint("is `keys/cluster.key` in the node's data directory as Mill wrote it?")
+                .hint("check that `keys/cluster.key` in the node's data directory wasn't modified")
         })?;
         let (host, user, by) = (host.clone(), user.clone(), caller.name.clone());
         Ok(Command::SetRegistry { host, user, sealed: sealed.clone(), by })
@@ -71,12 +71,14 @@ fn check(user: &str, password: &[u8]) -> Result<(), ApiError> {
     };
     let most = 8 * NAME_LENGTH_MAX;
     match () {
-        () if user.is_empty() || user.len() > most => bad("user", format!("it has 1 to {most} bytes")),
+        () if user.is_empty() || user.len() > most => {
+            bad("user", format!("it must be 1 to {most} bytes long"))
+        }
         () if user.contains(':') || user.chars().any(char::is_control) => {
             bad("user", "it has a colon or a control character".to_owned())
         }
         () if password.is_empty() || password.len() > REGISTRY_PASSWORD_BYTES_MAX => {
-            bad("password", format!("it has 1 to {REGISTRY_PASSWORD_BYTES_MAX} bytes"))
+            bad("password", format!("it must be 1 to {REGISTRY_PASSWORD_BYTES_MAX} bytes long"))
         }
         () if password.iter().any(|byte| byte.is_ascii_control() && !b"\t\r\n".contains(byte)) => {
             bad("password", "it has a control character".to_owned())

@@ -75,7 +75,7 @@ fn certificate(cluster: &Cluster, host: &str) -> HostCertificate {
     let issued = cluster.certificates.shown(host).map(|(_, issued)| issued);
     let until = issued.map(|issued| issued.until);
     if issued.is_some_and(|issued| issued.is_own) {
-        let exemption = Some("it has a certificate of your own".to_owned());
+        let exemption = Some("it has a custom certificate".to_owned());
         return HostCertificate { until, exemption, is_own: true, ..HostCertificate::default() };
     }
     let failure = cluster.certificates.hosts.get(host).and_then(|known| known.failure.clone());
@@ -131,7 +131,7 @@ pub(super) fn check(
         basic_auth::users(value.expose()).map_err(|error| {
             ApiError::new(
                 Code::BadConfig,
-                format!("the secret `{secret}` of `basic-auth` is no list of users"),
+                format!("the secret `{secret}` of `basic-auth` isn't a valid user list"),
             )
             .because(error.to_string())
             .hint("give it a value with `NAME:PASSWORD` on each line: `mill secret set`")

@@ -29,9 +29,11 @@ async fn unseal<B: Backend>(
         let (code, hint) = match error {
             UnsealError::Form => (Code::BadRequest, "a share is one word that begins with `mill-share1`"),
             UnsealError::OtherCluster => {
-                (Code::BadRequest, "`mill context list` shows which cluster is meant")
+                (Code::BadRequest, "`mill context list` shows which cluster is selected")
             }
-            UnsealError::Mismatch => (Code::BadRequest, "one of them was altered: begin again with others"),
+            UnsealError::Mismatch => {
+                (Code::BadRequest, "one of the shares was altered: start again with other shares")
+            }
             UnsealError::Memory { .. } => {
                 (Code::Unavailable, "the daemon must be able to mount a ramfs; then give the shares again")
             }
@@ -79,6 +81,6 @@ fn root<B: Backend>(server: &Server<B>) -> Answer<RootKeyStore> {
     server.backend.seal().root().ok_or_else(|| {
         ApiError::new(Code::Conflict, "the cluster has no root key")
             .because("it was made without `--seal`")
-            .hint("nothing is to be done: its nodes open secrets by themselves")
+            .hint("no action is needed: its nodes decrypt secrets automatically")
     })
 }

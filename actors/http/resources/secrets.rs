@@ -99,7 +99,7 @@ pub(super) async fn store<B: Backend>(
     };
     let CommandOutput::SecretVersion(version) = server.propose_sealed(caller, command).await? else {
         return Err(ApiError::new(Code::Crashed, "the secret was set and has no version")
-            .hint("this is a defect of Mill: please report it"));
+            .hint("this is a bug in Mill: please report it"));
     };
     let there = |cluster: &Arc<Cluster>| cluster.secret(id).is_some_and(|s| s.latest >= version);
     Ok((version, server.reaches(there).await))
@@ -140,8 +140,8 @@ async fn value<B: Backend>(
     let number = version.unwrap_or(secret.latest);
     let kept = secret.versions.get(&number).ok_or_else(|| {
         ApiError::new(Code::NotFound, format!("the secret `{id}` has no version {number}"))
-            .because("it never had, or it is no longer kept")
-            .hint(format!("`mill secret history {id}` lists those that are"))
+            .because("that version never existed, or is no longer kept")
+            .hint(format!("`mill secret history {id}` lists the available versions"))
     })?;
     let opened = server.backend.seal().open(&id.to_string(), &kept.sealed);
     let opened = opened.map_err(|error| locked(&id, &error))?;
@@ -291,7 +291,7 @@ fn newline(value: &[u8]) -> Option<Warning> {
         code: WarningCode::SecretValue,
         diagnostic: None,
         message: "the value ends with a newline, which is part of it now".to_owned(),
-        hint: Some("`printf %s … | mill secret set NAME -` writes none".to_owned()),
+        hint: Some("`printf %s … | mill secret set NAME -` adds no newline".to_owned()),
     })
 }
 
@@ -326,8 +326,8 @@ fn none(cluster: &Cluster, id: &SecretId) -> ApiError {
 
 pub(super) fn unfit(id: &SecretId, error: ValueError) -> ApiError {
     let (code, hint) = match error {
-        ValueError::Empty => (Code::BadRequest, "did the pipe or the file have anything in it?"),
-        ValueError::TooLong { .. } => (Code::TooLarge, "a larger file belongs into an image or a volume"),
+        ValueError::Empty => (Code::BadRequest, "check that the pipe or file isn't empty"),
+        ValueError::TooLong { .. } => (Code::TooLarge, "put larger files in an image or a volume"),
     };
     ApiError::new(code, format!("the secret `{id}` can't be set")).because(error.to_string()).hint(hint)
 }
@@ -335,15 +335,15 @@ pub(super) fn unfit(id: &SecretId, error: ValueError) -> ApiError {
 /// The key is missing or mustn't be used, or the sealed value is damaged.
 fn locked(id: &SecretId, error: &SealError) -> ApiError {
     if matches!(error, SealError::Sealed) {
-        return ApiError::new(Code::Conflict, format!("the secret `{id}` can't be opened"))
+        return ApiError::new(Code::Conflict, format!("the secret `{id}` can't be decrypted"))
             .because("this node is sealed")
-            .hint("`mill unseal` takes shares of the root key");
+            .hint("run `mill unseal` with shares of the root key");
     }
     let hint = match error.is_about_key() {
-        true => "`mill doctor` on the node, and its log, say more",
-        false => "set it anew",
+        true => "see `mill doctor` and the daemon's log on the node for details",
+        false => "set it again",
     };
-    ApiError::new(Code::Crashed, format!("the secret `{id}` can't be sealed or opened"))
+    ApiError::new(Code::Crashed, format!("the secret `{id}` can't be encrypted or decrypted"))
         .because(error_chain(error))
         .hint(hint)
 }

@@ -24,7 +24,7 @@ async fn change<B: Backend>(
 ) -> Answer<ClusterSettings> {
     if change.trusted_proxies.as_ref().is_some_and(|networks| networks.len() > TRUSTED_PROXIES_MAX) {
         return Err(ApiError::new(Code::BadRequest, "the trusted proxies can't be set")
-            .because(format!("they are more than {TRUSTED_PROXIES_MAX} networks"))
+            .because(format!("the list has more than {TRUSTED_PROXIES_MAX} networks"))
             .hint("name fewer and larger networks"));
     }
     if let Some(seconds @ 1..) = change.node_timeout_seconds
@@ -52,7 +52,7 @@ async fn change<B: Backend>(
 fn check_log_limits(change: &SettingsChange) -> Result<(), ApiError> {
     if change.log_retention_seconds.is_some_and(|seconds| !LOG_RETENTION_SECONDS.contains(&seconds)) {
         return Err(ApiError::new(Code::BadRequest, "the log retention can't be set")
-            .because(format!("it is at most {} days", LOG_RETENTION_SECONDS.end() / 86_400))
+            .because(format!("the maximum is {} days", LOG_RETENTION_SECONDS.end() / 86_400))
             .hint("to keep logs for longer, send them to a collector with `mill ship set`"));
     }
     match change.log_bytes.filter(|bytes| !LOG_BYTES.contains(bytes)) {

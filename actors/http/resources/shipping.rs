@@ -81,7 +81,7 @@ async fn set<B: Backend>(
                     "check the port, and that the machine trusts the collector's certificate"
                 }
             };
-            ApiError::new(Code::Conflict, format!("{} takes no test line", collector.description()))
+            ApiError::new(Code::Conflict, format!("{} didn't accept a test line", collector.description()))
                 .because(format!("from {}: {reason}", server.node_name()))
                 .hint(format!("{hint}; `--no-test` sets it anyway"))
         })?;
@@ -123,8 +123,8 @@ fn read(request: &ShippingRequest) -> Answer<(Collector, SecretBox<Vec<u8>>)> {
         _ if plain.len() > PATH_BYTES_MAX => {
             Err(wrong(format!("address and headers have more than {PATH_BYTES_MAX} bytes")))
         }
-        (1_000_001.., _) => Err(wrong("no more than all requests can be traced".to_owned())),
-        (1.., Collector::Syslog { .. }) => Err(wrong("syslog takes no traces".to_owned())),
+        (1_000_001.., _) => Err(wrong("the trace sample rate can't exceed 100%".to_owned())),
+        (1.., Collector::Syslog { .. }) => Err(wrong("syslog doesn't support traces".to_owned())),
         _ => Ok((collector, SecretBox::new(plain))),
     }
 }

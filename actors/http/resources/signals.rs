@@ -83,12 +83,12 @@ async fn send<B: Backend>(
         }
         ApiError::new(Code::Crashed, format!("{id} wasn't sent {wanted}"))
             .because(error_chain(&error))
-            .hint("`mill doctor` on its node looks at the runtime")
+            .hint("`mill doctor` on its node checks the runtime")
     })
 }
 
 fn not_running(id: &AllocId) -> ApiError {
     ApiError::new(Code::Conflict, format!("{id} doesn't run"))
         .because("only a running program can be sent a signal")
-        .hint(format!("`mill inspect {id}` shows how it is"))
+        .hint(format!("`mill inspect {id}` shows its state"))
 }

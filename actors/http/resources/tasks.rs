@@ -108,8 +108,8 @@ pub(super) async fn submit<B: Backend>(
     let (cluster, done) = server.write(caller, command, is_there).await?;
     // Of two that came at once with one key, the second is told the first one's task.
     let CommandOutput::Task(id) = done else {
-        return Err(ApiError::new(Code::Crashed, "the task was taken and has no id")
-            .hint("`mill ps` shows it; this is a defect of Mill: please report it"));
+        return Err(ApiError::new(Code::Crashed, "the task was accepted but has no id")
+            .hint("`mill ps` shows it; this is a bug in Mill: please report it"));
     };
     Ok(Task { stdin, ..lookup::task(&server.view(&cluster), &id)? })
 }
@@ -146,7 +146,7 @@ async fn forget<B: Backend>(Call { server, caller, cluster, .. }: Call<B>, name:
         .is_some_and(|alloc| mill_views::allocs::alloc(&view, alloc).one_off.is_some());
     if !is_one_off || !task.state.is_over() {
         return Err(ApiError::new(Code::Conflict, format!("{id} can't be removed"))
-            .because("only a container of `compose run` that has exited can be")
+            .because("only an exited container of `compose run` can be removed")
             .hint(format!("`mill kill {id}` stops a task")));
     }
 
@@ -224,7 +224,7 @@ async fn prepare<B: Backend>(
     level::apply_defaults(&mut alone, cluster.level);
     check_registries(cluster, caller, &alone)?;
     if let Some((_, reason)) = pushed_images::pin(cluster, &server.down(), role, &mut alone)?.pop() {
-        return Err(ApiError::new(Code::NoImage, "the task's image can't be had")
+        return Err(ApiError::new(Code::NoImage, "the task's image is unavailable")
             .because(reason)
             .hint(pushed_images::HINT));
     }
@@ -262,8 +262,8 @@ fn base<B: Backend>(
     }
     match (&request.task, &request.image) {
         (Some(_), _) if request.name.is_some() => {
-            Err(ApiError::new(Code::BadRequest, "a task of a project has its name already")
-                .hint("leave `name` out, or `task`"))
+            Err(ApiError::new(Code::BadRequest, "a project's task can't be given another name")
+                .hint("omit either `name` or `task`"))
         }
         (Some(name), _) => {
             let known = cluster.projects.get(project).and_then(|known| known.tasks.get(name));
@@ -278,17 +278,17 @@ fn base<B: Backend>(
             task.container.set_resources(RESERVATION, Ceilings::default());
             Ok(task)
         }
-        (None, None) => Err(ApiError::new(Code::BadRequest, "what is to be run?")
+        (None, None) => Err(ApiError::new(Code::BadRequest, "nothing to run")
             .because("neither a task nor an image was named")
-            .hint("`task` names one of a deployed project, `image` anything that can be pulled")),
+            .hint("set `task` to a task of a deployed project, or `image` to an image")),
     }
 }
 
 /// A task with the container of a service. The service keeps whatever only one container can have.
 fn beside(service: &ServiceSpec, request: &SpawnRequest) -> Result<TaskSpec, ApiError> {
     if request.task.is_some() {
-        return Err(ApiError::new(Code::BadRequest, "a task and a service are named")
-            .hint("leave `task` out, or `service`"));
+        return Err(ApiError::new(Code::BadRequest, "both a task and a service were given")
+            .hint("omit either `task` or `service`"));
     }
     let workload = (&service.name, &service.container, &*service.place);
     Ok(one_off(workload, request.name.clone(), service.container.follows_docker()))
@@ -319,7 +319,7 @@ fn missing_volumes(cluster: &Cluster, project: &ProjectName, request: &SpawnRequ
         code: WarningCode::VolumeNotMounted,
         diagnostic: None,
         message: format!(
-            "it doesn't have the volume `{name}`, which belongs to the service; `mill exec` has it"
+            "the task doesn't mount the volume `{name}`, which belongs to the service; use `mill exec` to access it"
         ),
         hint: None,
     };
@@ -370,7 +370,7 @@ fn wrong(complaints: &Diagnostics) -> ApiError {
     };
     match first.and_then(|first| first.hint.clone()) {
         Some(hint) => error.hint(hint),
-        None => error.hint("a request says what a config file may say, by the same rules"),
+        None => error.hint("a request is validated by the same rules as a config file"),
     }
 }
 

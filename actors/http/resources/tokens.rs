@@ -83,7 +83,7 @@ async fn create<B: Backend>(
     if role.only().is_some_and(|only| only.len() > TOKEN_PROJECTS_MAX) {
         return Err(ApiError::new(Code::BadRequest, "the token names too many projects")
             .because(format!("a token can be scoped to at most {TOKEN_PROJECTS_MAX}"))
-            .hint("a deployer without projects has all of them"));
+            .hint("a deployer token without a project list can access all projects"));
     }
     let grant = Arc::new(request.grant.unwrap_or_default());
     check_grant(&grant, &role)?;
@@ -101,7 +101,7 @@ async fn create<B: Backend>(
     let ca = Trust::from_pem(&cluster.ca_certificate);
     let Ok(Trust::Certificate(ca)) = ca else {
         return Err(ApiError::new(Code::Crashed, "the cluster's CA certificate can't be read")
-            .hint("this is a defect of Mill: please report it"));
+            .hint("this is a bug in Mill: please report it"));
     };
     let kind = if is_join { TokenKind::Join } else { TokenKind::Api };
     let token = Token::new(kind, secret, Fingerprint::of(&ca));
@@ -111,7 +111,7 @@ async fn create<B: Backend>(
     let (cluster, _) = server.write(&caller, Command::CreateToken(new), is_there).await?;
     let made = cluster.tokens.get(&hash).ok_or_else(|| {
         ApiError::new(Code::Conflict, "the token was made, and revoked before it could be shown")
-            .hint("`mill token list` shows those that there are")
+            .hint("`mill token list` lists the tokens")
     })?;
     let join_at = is_join.then(|| api_address(&server, &cluster)).flatten();
     Ok(CreatedToken { token, info: info(&server, made), join_at })
@@ -126,14 +126,14 @@ fn api_address<B: Backend>(server: &Server<B>, cluster: &Cluster) -> Option<Sock
 
 fn no_such_role(request: &CreateToken) -> ApiError {
     let role = request.role;
-    ApiError::new(Code::BadRequest, format!("there is no {role} of these projects"))
+    ApiError::new(Code::BadRequest, format!("invalid project list for the role {role}"))
         .because(match role {
             RoleName::Deployer => "an empty list of projects would allow no project",
             RoleName::Join | RoleName::Metrics | RoleName::Viewer | RoleName::Admin => {
                 "only deployer tokens can be project-scoped"
             }
         })
-        .hint("leave the projects away, or make it a deployer's")
+        .hint("omit the projects, or use the deployer role")
 }
 
 fn check_grant(grant: &Grant, role: &Role) -> Result<(), ApiError> {
@@ -181,13 +181,16 @@ fn check_uses(uses: Option<u32>, is_join: bool, level: u32) -> Result<(), ApiErr
 fn end(now: Timestamp, life: Duration, shortest: Duration) -> Result<Timestamp, ApiError> {
     if life < shortest || life > LIFE_MAX {
         let shown = humantime::format_duration;
-        return Err(ApiError::new(Code::BadRequest, format!("a token can't live for {}", shown(life)))
-            .because(format!(
-                "it lives at least {} and at most {} days",
-                shown(shortest),
-                LIFE_MAX.as_secs() / 86_400
-            ))
-            .hint("without an end it lives until it is revoked"));
+        return Err(ApiError::new(
+            Code::BadRequest,
+            format!("a token can't have a lifetime of {}", shown(life)),
+        )
+        .because(format!(
+            "the lifetime must be at least {} and at most {} days",
+            shown(shortest),
+            LIFE_MAX.as_secs() / 86_400
+        ))
+        .hint("a token without an expiry is valid until it is revoked"));
     }
     Ok(now.after(life))
 }
@@ -198,7 +201,9 @@ fn free_name(cluster: &Cluster, role: RoleName) -> Result<TokenName, ApiError> {
     let numbered =
         (1..=cluster.tokens.len() + 1).filter_map(|number| TokenName::new(format!("{role}-{number}")).ok());
     let name = numbered.into_iter().find(free);
-    name.ok_or_else(|| ApiError::new(Code::Conflict, "no name is free").hint("give the token one"))
+    name.ok_or_else(|| {
+        ApiError::new(Code::Conflict, "no default token name is available").hint("give the token a name")
+    })
 }
 
 fn by_id(cluster: &Cluster, id: TokenId) -> Option<&mill_fsm::Token> {
@@ -224,6 +229,6 @@ fn no_such_token(cluster: &Cluster, name: &str) -> ApiError {
     let similar = closest(name, cluster.tokens.values().map(|token| token.name.to_string()));
     ApiError::new(Code::NotFound, format!("there is no token `{shown}`")).hint(match similar.first() {
         Some(similar) => format!("did you mean `{similar}`?"),
-        None => "`mill token list` shows those that there are".to_owned(),
+        None => "`mill token list` lists the tokens".to_owned(),
     })
 }

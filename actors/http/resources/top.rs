@@ -44,7 +44,7 @@ pub(super) async fn disk_warnings<B: Backend>(
         let least = node.disk.map_or(0, |disk| disk.used.0 / 20);
         let taken = |alloc: &TopAlloc| Some((alloc.disk.filter(|bytes| bytes.0 > least)?, alloc.id.clone()));
         let most = top.allocs.iter().filter(|alloc| alloc.node == node.name).filter_map(taken).max();
-        let most = most.map(|(bytes, id)| format!("; of its allocs {id} takes most, {}", human(bytes)));
+        let most = most.map(|(bytes, id)| format!("; its largest alloc is {id}, with {}", human(bytes)));
         let causes = usage::ranking(&node.disk_shares) + &most.unwrap_or_default();
         usage::disk_warnings(&node.name, [node.disk, node.volume_disk], &causes)
     };

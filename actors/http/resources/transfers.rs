@@ -31,17 +31,16 @@ pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
 pub(in crate::http) fn refused(refusal: &DataRefusal) -> ApiError {
     let (code, hint) = match refusal {
         DataRefusal::InTransfer(id) => {
-            (Code::Conflict, format!("wait for its end, or `mill volume cancel {id}`"))
+            (Code::Conflict, format!("wait for it to finish, or `mill volume cancel {id}`"))
         }
-        DataRefusal::TooManyTransfers => (Code::Overloaded, "wait for the end of one".to_owned()),
-        DataRefusal::Overtaken => (
-            Code::Conflict,
-            "`mill volume list` shows how things stand; try again if it still makes sense".to_owned(),
-        ),
+        DataRefusal::TooManyTransfers => (Code::Overloaded, "wait for a transfer to finish".to_owned()),
+        DataRefusal::Overtaken => {
+            (Code::Conflict, "check `mill volume list`, and try again if needed".to_owned())
+        }
         DataRefusal::NoProvider => {
             (Code::Conflict, "an admin sets one: `mill provider set digitalocean`, or `hetzner`".to_owned())
         }
-        DataRefusal::ProviderUsed(id) => (Code::Conflict, format!("`mill volume delete {id}` comes first")),
+        DataRefusal::ProviderUsed(id) => (Code::Conflict, format!("run `mill volume delete {id}` first")),
         DataRefusal::OtherKind { volume, .. } => (
             Code::Conflict,
             format!(
@@ -224,8 +223,8 @@ fn check_cloud<B: Backend>(call: &Call<B>, id: &VolumeId, request: &TransferRequ
         known.map_or_else(|| mounts.any(|mount| mount.name == id.name), |volume| volume.disk.is_some());
     let (why, hint) = match request.kind {
         _ if !is_cloud || request.kind == TransferKind::Verify => return Ok(()),
-        TransferKind::Move => ("it moves without a copy", "`mill volume move` of this version does that"),
-        _ if request.size.is_some() => ("its config says its size", "leave the size out"),
+        TransferKind::Move => ("it moves without a copy", "use `mill volume move` from this version of Mill"),
+        _ if request.size.is_some() => ("its size is set in its config", "leave the size out"),
         _ if known.is_some_and(mill_fsm::volume::Volume::is_in_place) => return Ok(()),
         _ => ("no node has mounted it", "start its service, and try again when `mill why` names no volume"),
     };
@@ -271,7 +270,7 @@ fn target<B: Backend>(
         (Kind::Move { from, .. }, _) if !cluster.nodes.contains_key(from) => conflict(
             format!("the node of `{id}` has left the cluster"),
             failover_hint(cluster, id)
-                .unwrap_or_else(|| format!("`mill volume restore {id}` brings its last backup")),
+                .unwrap_or_else(|| format!("`mill volume restore {id}` restores its last backup")),
         ),
         (Kind::Move { from, .. }, Some((_, name))) if asked == Some(*from) => {
             conflict(format!("`{id}` is on {name} already"), "`mill nodes` lists the others".to_owned())
@@ -294,7 +293,7 @@ fn target<B: Backend>(
                 })
             };
             choose_node(cluster, &down, (&id.project, volumes), veto).map_err(|reasons| {
-                ApiError::new(Code::Unplaceable, format!("`{id}` has no node to go to"))
+                ApiError::new(Code::Unplaceable, format!("no node is available for `{id}`"))
                     .because(reasons)
                     .hint("`mill nodes` shows what is free")
             })
@@ -314,7 +313,7 @@ async fn cancel<B: Backend>(call: Call<B>, id: VolumeId) -> Answer<Transfer> {
     if let Kind::Move { from, is_for_drain: true } = transfer.kind {
         let node = call.server.view(&call.cluster).node_name(from);
         return Err(ApiError::new(Code::Conflict, format!("`{id}` is moved because {node} is drained"))
-            .hint(format!("`mill resume {node}` calls both off")));
+            .hint(format!("`mill resume {node}` cancels both the drain and the move")));
     }
     let told = Transfer { state: transfers::TransferState::Cancelled, ..show(&call, transfer).await };
     let has_ended =

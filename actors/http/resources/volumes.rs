@@ -121,7 +121,7 @@ async fn delete<B: Backend>(call: Call<B>, id: VolumeId) -> Answer<Volume> {
         return Err(ApiError::new(Code::Conflict, format!("`{}/{user}` uses the volume `{id}`", id.project))
             .because(format!("it waits for the data on {}, which left the cluster", told.node))
             .hint(format!(
-                "`mill volume restore {id}` brings its last backup; with `mill volume reset {id}` it begins with an empty volume"
+                "`mill volume restore {id}` restores its last backup; `mill volume reset {id}` starts with an empty volume"
             )));
     }
     give_up(&call, told, Command::DeleteVolume(id)).await
@@ -140,8 +140,8 @@ async fn reset<B: Backend>(call: Call<B>, id: VolumeId) -> Answer<Volume> {
     }
     if call.cluster.volumes.get(&id).is_some_and(|volume| call.server.down().contains(&volume.node)) {
         return Err(ApiError::new(Code::Conflict, format!("the volume `{id}` is on {node}, which is down"))
-            .because("its users may still run there, and write to it")
-            .hint(format!("if {node} is gone for good, `mill remove {node}` comes first")));
+            .because("containers may still run there, and write to it")
+            .hint(format!("if {node} is permanently gone, run `mill remove {node}` first")));
     }
     if let Some((user, _)) = call.cluster.volume_users(&id).find(|(user, _)| user.is_task || !told.missing) {
         let stop = if user.is_task {

@@ -112,11 +112,11 @@ fn gap(kept: &Range<u64>, after: u64) -> Option<String> {
     match after {
         0 => None,
         _ if after.saturating_add(1) < first => {
-            Some(format!("what happened between {after} and {first} is forgotten; it goes on from there"))
+            Some(format!("entries between {after} and {first} have expired; continuing from there"))
         }
-        _ if after >= kept.end => Some(format!(
-            "{after} is no number of this cluster, which has come to {last}; it goes on from {first}"
-        )),
+        _ if after >= kept.end => {
+            Some(format!("{after} is beyond this cluster's latest entry, {last}; continuing from {first}"))
+        }
         _ => None,
     }
 }

@@ -69,13 +69,13 @@ pub(super) async fn accept<B: Backend>(
     protocol: &'static str,
 ) -> Answer<(WebSocketUpgrade, OwnedSemaphorePermit)> {
     let upgrade = WebSocketUpgrade::from_request(request, &()).await.map_err(|rejected| {
-        ApiError::new(Code::BadRequest, "this route is for WebSockets")
+        ApiError::new(Code::BadRequest, "this route requires a WebSocket")
             .because(rejected.body_text())
-            .hint("`mill` speaks it; docs/reference/api.md describes the messages")
+            .hint("use `mill`, or see docs/reference/api.md for the messages")
     })?;
     let permit = Arc::clone(&server.sessions).try_acquire_owned().map_err(|_| {
-        ApiError::new(Code::Overloaded, "too many programs are run, files copied or connections forwarded")
-            .because(format!("a node has room for {EXEC_SESSIONS_MAX} at a time"))
+        ApiError::new(Code::Overloaded, "too many exec, copy and port forwarding sessions")
+            .because(format!("a node allows {EXEC_SESSIONS_MAX} at a time"))
             .hint("end some, or try again in a moment")
     })?;
     let upgrade = upgrade.protocols([protocol]).max_message_size(EXEC_MESSAGE_BYTES_MAX);
@@ -114,7 +114,9 @@ async fn begin<B: Backend>(
         Ok(ExecAsk::BeginWith { command, terminal, user, env, workdir }) if !command.is_empty() => {
             (command, terminal, ExecOverrides { user, env, workdir })
         }
-        Ok(_) => return close_with(&mut socket, unexpected("it doesn't say what to run"), patience).await,
+        Ok(_) => {
+            return close_with(&mut socket, unexpected("the first message has no command"), patience).await;
+        }
         Err(why) => return close_with(&mut socket, unexpected(&why), patience).await,
     };
     let user = overrides.user.as_ref().map(|user| format!(" as {user}")).unwrap_or_default();
@@ -144,7 +146,7 @@ pub(super) async fn relay<B: Backend>(
 }
 
 fn unexpected(why: &str) -> ExecTold {
-    let error = ApiError::new(Code::BadRequest, "that isn't what this route takes").because(why);
+    let error = ApiError::new(Code::BadRequest, "invalid message for this route").because(why);
     ExecTold::Failed { error: error.hint("docs/reference/api.md describes the messages"), code: None }
 }
 
@@ -157,7 +159,7 @@ fn refused(alloc: &AllocId, error: &ContainerError, has_tools: bool) -> ExecTold
             ExecErrorKind::NotFound => (
                 Code::NotFound,
                 Some(127),
-                "an image has its own programs only, and often no shell: `mill debug` brings one",
+                "only the image's programs are available, and many images have no shell: `mill debug` provides one",
             ),
             kind @ (ExecErrorKind::Interpreter | ExecErrorKind::CarriageReturn) => {
                 (Code::NotFound, Some(127), kind.advice().todo)
@@ -175,7 +177,7 @@ fn refused(alloc: &AllocId, error: &ContainerError, has_tools: bool) -> ExecTold
         }
         _ => (Code::Unavailable, None, "`mill doctor` on its node looks for the cause"),
     };
-    let refusal = ApiError::new(code, format!("nothing could be run in {alloc}"));
+    let refusal = ApiError::new(code, format!("failed to run the command in {alloc}"));
     let refusal = refusal.because(mill_drivers::error_chain(error)).hint(hint);
     ExecTold::Failed { error: refusal, code: exit }
 }
@@ -322,13 +324,13 @@ async fn run_detached(mut input: Feed, output: Output, errors: Output) {
 
 fn last_word(outcome: Outcome) -> ExecTold {
     let lost = |why: String| {
-        let error = ApiError::new(Code::Unavailable, "how the program ended isn't known").because(why);
+        let error = ApiError::new(Code::Unavailable, "the program's exit status is unknown").because(why);
         ExecTold::Failed { error: error.hint("`mill doctor` on its node looks for the cause"), code: None }
     };
     match outcome {
         Some(Ok(code)) => ExecTold::Ended { code },
         Some(Err(error)) => lost(mill_drivers::error_chain(&error)),
-        None => lost("the daemon lost sight of it".to_owned()),
+        None => lost("the daemon lost track of the process".to_owned()),
     }
 }
 
@@ -358,7 +360,7 @@ impl Session {
             },
             Some(Ok(Message::Binary(bytes))) => match bytes.split_first() {
                 Some((&INPUT, bytes)) if self.input.take(bytes) => Ok(()),
-                Some((&INPUT, _)) => Err(Some(unexpected("more input is on its way than the window allows"))),
+                Some((&INPUT, _)) => Err(Some(unexpected("the input exceeds the flow control window"))),
                 _ => Err(Some(unexpected("there is no such stream"))),
             },
             Some(Ok(Message::Ping(_) | Message::Pong(_))) => Ok(()),
@@ -369,7 +371,7 @@ impl Session {
     async fn obey(&mut self, ask: ExecAsk) -> Step {
         match ask {
             ExecAsk::Begin { .. } | ExecAsk::BeginWith { .. } => {
-                return Err(Some(unexpected("it runs already")));
+                return Err(Some(unexpected("the command is already running")));
             }
             ExecAsk::Read { bytes } => self.unread = self.unread.saturating_sub(bytes),
             ExecAsk::Resize(to) => self.input.hand.ask(ExecControl::Resize(size(to))).await,

@@ -42,7 +42,7 @@ async fn open<B: Backend>(
         timeout(server.timings.forward_connect_deadline, target.connect(server.backend.containers(), port))
             .await;
     let session = connected.map_err(Into::into).flatten().map_err(|error: io::Error| {
-        ApiError::new(Code::Conflict, format!("{id} takes no connection at port {port}"))
+        ApiError::new(Code::Conflict, format!("{id} doesn't accept connections on port {port}"))
             .because(error.to_string())
             .hint(format!("`mill logs {id}` may say why its program doesn't listen"))
     })?;

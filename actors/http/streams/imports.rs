@@ -92,7 +92,7 @@ async fn fill<B: Backend>(
             staged.map_err(|error| {
                 ApiError::new(Code::Conflict, format!("{id} wasn't imported"))
                     .because(error.to_string())
-                    .hint("the volume is as it was")
+                    .hint("the volume is unchanged")
             })
         });
         let bytes = done.load(Ordering::Relaxed);

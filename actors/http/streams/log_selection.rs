@@ -124,7 +124,7 @@ pub(super) fn may_hold_up(cluster: &Cluster, whose: &Whose, caller: &Caller) -> 
     };
     let task = task.ok_or_else(|| {
         ApiError::new(Code::BadRequest, "only a task can wait for the reader of its output")
-            .because("`lossless` makes the program wait, and a service would stop to answer")
+            .because("`lossless` blocks the program, so a service would stop responding")
             .hint("give the whole id of a task, or leave `lossless` out")
     })?;
     caller.may_deploy(&task.workload.project)

@@ -128,9 +128,9 @@ async fn stream<B: Backend>(
 
 fn cursor(id: &str) -> Result<Cursor, ApiError> {
     id.parse().map_err(|_| {
-        ApiError::new(Code::BadRequest, "there is no such place in a log")
+        ApiError::new(Code::BadRequest, "invalid log position")
             .because("`last-event-id` isn't an id of an earlier stream")
-            .hint("leave it out to begin anew")
+            .hint("omit it to start a new stream")
     })
 }
 
@@ -173,7 +173,7 @@ impl<B: Backend> Reading<B> {
                 return self.out.events.fail(&refused).await;
             }
             if let Some(from) = self.from.as_ref().filter(|_| !self.missing.is_empty()) {
-                let message = format!("{}; it goes on with those that are kept", self.missing.join("; "));
+                let message = format!("{}; continuing with the remaining lines", self.missing.join("; "));
                 self.out.events.reset(from, None, message).await?;
                 self.missing.clear();
             }
@@ -280,7 +280,7 @@ impl<B: Backend> Reading<B> {
         if let Some(from) = self.from.as_ref().filter(|_| is_first && !self.query.history)
             && !cluster.allocs.contains_key(&from.alloc)
         {
-            self.missing.push(format!("{} is forgotten, and its lines with it", from.alloc));
+            self.missing.push(format!("{} and its logs were removed", from.alloc));
         }
         for alloc in self.members(cluster) {
             if self.merge.has(&alloc.id) {
@@ -453,5 +453,5 @@ pub(super) fn unreadable(error: &LogError) -> ApiError {
     let why = std::error::Error::source(error).map_or_else(|| error.to_string(), ToString::to_string);
     ApiError::new(Code::Crashed, format!("a log can't be read: {error}"))
         .because(why)
-        .hint("`mill doctor` on its node looks at the disk")
+        .hint("`mill doctor` on its node checks the disk")
 }

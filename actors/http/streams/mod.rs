@@ -205,9 +205,9 @@ pub(super) fn last_event_id(headers: &HeaderMap) -> Option<&str> {
 pub(super) fn last_number(headers: &HeaderMap) -> Result<Option<u64>, ApiError> {
     let number = |id: &str| {
         id.parse().map_err(|_| {
-            ApiError::new(Code::BadRequest, "there is no such place in this stream")
+            ApiError::new(Code::BadRequest, "invalid stream position")
                 .because("`last-event-id` isn't an id of an earlier stream")
-                .hint("leave it out to begin anew")
+                .hint("omit it to start a new stream")
         })
     };
     last_event_id(headers).map(number).transpose()

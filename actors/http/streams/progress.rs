@@ -105,7 +105,7 @@ impl<B: Backend> Watch<B> {
                 .collect(),
             None => {
                 if self.last > 0 {
-                    let message = "some of what happened is forgotten; this is how it stands".to_owned();
+                    let message = "some events have expired; showing the current state".to_owned();
                     self.out.reset(&self.last, None, message).await?;
                 }
                 mill_views::progress::as_it_stands(cluster, deploy)

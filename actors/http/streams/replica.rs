@@ -23,7 +23,7 @@ pub(super) fn only<'a, B: Backend>(
     let names: Vec<&str> = [first].iter().chain(&others).map(|alloc| alloc.id.as_str()).collect();
     Err(ApiError::new(Code::Ambiguous, format!("{target} runs {} replicas", names.len()))
         .because(format!("they are {}", names.join(", ")))
-        .hint("name one of them in its place: `mill exec ALLOC -- COMMAND`"))
+        .hint("choose one of them: `mill exec ALLOC -- COMMAND`"))
 }
 
 /// Finds a running alloc for a name. Of several it takes a healthy one, and one of this node, so that the node to which a request is
@@ -57,14 +57,14 @@ fn running<'a, B: Backend>(
     let target = containers.resolve(name).or_else(|_| view.known().resolve(name)).map_err(ApiError::from)?;
     let (allocs, hint): (Vec<_>, _) = match &target {
         Target::Alloc(id) => {
-            (cluster.allocs.get(id).into_iter().collect(), format!("`mill inspect {name}` shows how it is"))
+            (cluster.allocs.get(id).into_iter().collect(), format!("`mill inspect {name}` shows its state"))
         }
         Target::Workload(workload) => {
             (cluster.allocs_of(workload).collect(), format!("`mill why {workload}` says why"))
         }
         Target::Project(_) | Target::Node(_) | Target::Deploy(_) => {
-            return Err(ApiError::new(Code::BadRequest, format!("{target} is no container"))
-                .because("allocs are, and services that run one")
+            return Err(ApiError::new(Code::BadRequest, format!("{target} isn't a container"))
+                .because("expected an alloc, or a service that runs one")
                 .hint("`mill allocs` lists them"));
         }
     };

@@ -65,7 +65,7 @@ async fn an_idle_daemon_answers_only_for_its_machine() {
     assert_eq!(error.code, Code::Unavailable);
     assert_eq!(
         error.hint.as_deref(),
-        Some("`mill init` makes a cluster of this node, `mill join` takes it into one")
+        Some("`mill init` creates a cluster on this node, `mill join` joins an existing one")
     );
     assert_eq!(code(api.actors().await.unwrap_err()), Code::Unavailable);
     assert_eq!(code(api.follow_events(None).await.map(|_| ()).unwrap_err()), Code::Unavailable);

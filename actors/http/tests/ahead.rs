@@ -88,7 +88,10 @@ async fn an_image_on_its_way_before_its_alloc_is_told_with_its_trouble_and_its_e
     let trouble = refused().to_string();
     assert_eq!(pulling(&next_of_image(&mut stream).await), (10, Some(trouble.as_str())), "what came stays");
     let why = room.api().why(&workload("shop/web")).await.unwrap();
-    assert_eq!(why.reasons[0].what, format!("its image doesn't come to node-1: {trouble}, 2 times in a row"));
+    assert_eq!(
+        why.reasons[0].what,
+        format!("its image can't be pulled on node-1: {trouble}, 2 times in a row")
+    );
     assert!(why.reasons[0].hint.as_ref().unwrap().contains("registry"));
 
     room.fake.knows(fetching("web:2", id, failing, Some(20)));
@@ -144,6 +147,6 @@ async fn an_image_is_told_of_while_its_service_waits_for_others() {
     assert_eq!(told.service, Some("web".parse().unwrap()));
     let why = room.api().why(&workload("shop/web")).await.unwrap();
     let reasons: Vec<&str> = why.reasons.iter().map(|reason| reason.what.as_str()).collect();
-    let waits = format!("deploy #{id} waits for `db` before it begins with it");
+    let waits = format!("deploy #{id} waits for `db` before updating it");
     assert_eq!(reasons, [waits.as_str(), "its image is being fetched on node-1: 30 B of 100 B"]);
 }

@@ -56,7 +56,7 @@ async fn name_is_explained_as_a_container_finds_it() {
     assert_eq!(
         answer.notes,
         [
-            "containers of project `shop` complete `web` to this name",
+            "containers of project `shop` expand `web` to this name",
             "port 80/tcp of `shop/web` leads to 1 healthy replica",
             "only containers of shop/web, blog/* may connect",
         ]
@@ -72,9 +72,15 @@ async fn name_is_explained_as_a_container_finds_it() {
         ("viewer", "web.blog", "web.blog", DnsSource::Forwarded, "the service is `web.blog.mill`"),
         ("viewer", "node-1.node", "node-1.node.mill", DnsSource::Cluster, "to this name"),
         ("viewer", "wbe.shop.mill.", "wbe.shop.mill", DnsSource::Missing, "did you mean `web.shop.mill`?"),
-        ("viewer", "example.com", "example.com", DnsSource::Forwarded, "are asked"),
+        ("viewer", "example.com", "example.com", DnsSource::Forwarded, "of the container's node"),
         ("some", "web", "web.shop.mill", DnsSource::Cluster, "may connect"),
-        ("some", "web.blog.mill", "web.blog.mill", DnsSource::Missing, "is asked for it"),
+        (
+            "some",
+            "web.blog.mill",
+            "web.blog.mill",
+            DnsSource::Missing,
+            "isn't forwarded to other name servers",
+        ),
     ] {
         let answer = ask(role, asked, None).await.unwrap();
         assert_eq!((answer.name.as_str(), answer.source), (name, source), "{asked}");

@@ -111,7 +111,7 @@ async fn anything_is_inspected_by_any_name_that_means_one_thing() {
     }
     let ambiguous = refused(api.inspect("web").await.unwrap_err());
     assert_eq!(ambiguous.code, Code::Ambiguous);
-    assert_eq!(ambiguous.reason.as_deref(), Some("it fits service blog/web, service shop/web"));
+    assert_eq!(ambiguous.reason.as_deref(), Some("it matches service blog/web, service shop/web"));
     let unknown = refused(api.inspect("shpo").await.unwrap_err());
     assert_eq!((unknown.code, unknown.hint.as_deref()), (Code::NotFound, Some("did you mean `shop`?")));
     for missing in ["nothing/at/all", "#99", "web-0000"] {
@@ -323,8 +323,9 @@ async fn a_clock_that_was_set_and_a_log_that_stands_still_are_told() {
     }
     let warnings = api.status().await.unwrap().warnings;
     assert!(
-        warnings[0]
-            .starts_with("this node applies the log no more: the Raft log was written by a later version"),
+        warnings[0].starts_with(
+            "this node no longer applies the Raft log: the Raft log was written by a later version"
+        ),
         "{warnings:?}"
     );
     assert!(warnings[1].starts_with("this node's clock was set back by 1h at "), "{warnings:?}");
@@ -349,7 +350,7 @@ async fn a_disk_that_fills_up_is_warned_of_with_the_alloc_that_takes_most() {
         room.fake.disk_holds(DiskUse { space: Some(space), volume_space: Some(space), allocs, shares });
         let warnings = api.status().await.unwrap().warnings;
         let wanted = alarm.map(|alarm| {
-            format!("a node's disk is {alarm}: node-1 has used {percent} % of 100G (layers 70G, images 4G); of its allocs {} takes most, 70G", ids[1])
+            format!("a node's disk is {alarm}: node-1 has used {percent} % of 100G (layers 70G, images 4G); its largest alloc is {}, with 70G", ids[1])
         });
         assert_eq!(warnings, wanted.into_iter().collect::<Vec<_>>());
         assert_eq!(api.top().await.unwrap().nodes[0].disk, Some(space));

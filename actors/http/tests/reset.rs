@@ -53,12 +53,12 @@ async fn who_comes_when_events_are_forgotten_hears_so_and_goes_on_with_the_first
     let heard = events(&room, "/v1/events?follow=true", "7", 2).await;
     let told = reset(&heard[0]);
     assert_eq!((told.after.as_str(), told.next), ("7", Some(first.to_string())));
-    assert!(told.message.contains("forgotten"), "{}", told.message);
+    assert!(told.message.contains("have expired"), "{}", told.message);
     assert_eq!(heard[1].1, first.to_string());
     let heard = events(&room, "/v1/events?follow=true", &(first - 1).to_string(), 1).await;
     assert_eq!(heard[0].1, first.to_string(), "nothing is missing");
     let heard = events(&room, "/v1/events?follow=true", "999999999", 2).await;
-    assert!(reset(&heard[0]).message.contains("no number of this cluster"), "{heard:?}");
+    assert!(reset(&heard[0]).message.contains("beyond this cluster's latest entry"), "{heard:?}");
     assert_eq!(heard[1].1, first.to_string());
 }
 
@@ -110,7 +110,7 @@ async fn who_comes_back_when_an_alloc_is_forgotten_hears_that_its_lines_are() {
     let room = TestApi::new(world).await;
     room.fake.write(&alloc, 1_000_001, "kept");
     let heard = events(&room, "/v1/logs?name=shop/web&follow=true", "1000000.1.web-zzzz", 2).await;
-    assert!(reset(&heard[0]).message.contains("web-zzzz is forgotten"), "{heard:?}");
+    assert!(reset(&heard[0]).message.contains("web-zzzz and its logs were removed"), "{heard:?}");
     assert!(heard[1].2.contains("kept"), "{heard:?}");
 }
 

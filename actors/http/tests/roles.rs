@@ -69,7 +69,7 @@ async fn every_role_is_held_to_the_table_at_every_route() {
                 assert_eq!(status, StatusCode::FORBIDDEN, "{cell}");
                 let error: ApiError = serde_json::from_str(&text).unwrap();
                 let why = error.reason.as_deref().unwrap();
-                let other = format!("this is about `{target}`");
+                let other = format!("the request is for `{target}`");
                 let told = why.contains(&other) || why.ends_with(route.access.who());
                 assert!(route.access == Access::Local || told, "{cell}");
                 let way = error.hint.is_some_and(|hint| hint.contains("mill token create"));

@@ -248,7 +248,7 @@ async fn a_roll_brings_one_secret_to_those_who_use_it_and_to_nobody_else() {
     assert_eq!(rolled.deploys[0].action, Action::Roll { secret: id("key") });
     // Another one meanwhile is refused in words: what this one leads to isn't known yet.
     let again = api.roll_secret(&id("key")).await.unwrap();
-    assert!(again.deploys.is_empty() && again.refused[0].message.contains("under way"), "{again:?}");
+    assert!(again.deploys.is_empty() && again.refused[0].message.contains("queued or running"), "{again:?}");
     room.settle();
     assert_eq!((pins(&room, "web"), pins(&room, "db")), (vec!["key v2".into()], vec!["cert v1".into()]));
     assert_eq!((allocs("shop/db"), allocs("shop/plain")), (db, plain));
@@ -276,7 +276,7 @@ async fn a_used_secret_is_kept_and_who_uses_it_is_named() {
     assert_eq!((deleted.secret, deleted.version), (id("key"), 1));
     assert_eq!(refused(api.secret_value(&id("key"), None).await).code, Code::NotFound);
     let error = refused(api.rollback(&shop(), Some(first)).await);
-    assert!(error.message.contains("`key v1` is no more") && error.hint.is_some(), "{error:?}");
+    assert!(error.message.contains("`key v1` no longer exists") && error.hint.is_some(), "{error:?}");
 }
 
 #[tokio::test]

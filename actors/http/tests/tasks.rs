@@ -102,7 +102,11 @@ async fn what_can_not_be_run_is_refused_with_a_reason() {
         (SpawnRequest::default(), Code::BadRequest, "neither a task nor an image"),
         (of_task("web"), Code::BadRequest, "only tasks are run once"),
         (of_task("migrat"), Code::NotFound, "no service or task"),
-        (SpawnRequest { name: "x".parse().ok(), ..of_task("migrate") }, Code::BadRequest, "its name already"),
+        (
+            SpawnRequest { name: "x".parse().ok(), ..of_task("migrate") },
+            Code::BadRequest,
+            "given another name",
+        ),
         (SpawnRequest { timeout: Some("soon".into()), ..of_task("migrate") }, Code::BadRequest, "soon"),
         (SpawnRequest { cpu: Some(1e9), ..of_task("migrate") }, Code::BadRequest, "cpu"),
         (SpawnRequest { project: "shop".parse().ok(), ..of_image("web:1") }, Code::Conflict, "is a service"),
@@ -158,8 +162,8 @@ async fn a_task_that_waits_is_not_shown_as_stopped_and_what_became_of_it_is_told
     let events = api.events(None).await.unwrap();
     let mine = events.iter().filter(|event| event.alloc.as_ref() == Some(&task.id));
     let told: Vec<(&str, &str)> = mine.map(|event| (event.kind.as_str(), event.message.as_str())).collect();
-    let asked = format!("{} is to be run: local asked for it", task.id);
-    let killed = format!("{} was killed before it had a place", task.id);
+    let asked = format!("{} was requested: local asked for it", task.id);
+    let killed = format!("{} was killed before it was placed", task.id);
     assert_eq!(told, [("task_spawned", asked.as_str()), ("task_called_off", killed.as_str())]);
 }
 
@@ -239,6 +243,6 @@ async fn an_image_that_is_here_runs_while_its_registry_is_away() {
     room.fake.images.pull(&image, |_| {}).await.unwrap();
     let second = spawn().await.unwrap();
     assert_eq!((second.image.as_ref(), second.warnings.len()), (Some(&image), 1));
-    assert!(second.warnings[0].message.starts_with("what r.test/tool:1 means now isn't known"), "{second:?}");
+    assert!(second.warnings[0].message.starts_with("r.test/tool:1 can't be resolved"), "{second:?}");
     assert_eq!(api.task(second.id.as_str()).await.unwrap().warnings, []);
 }

@@ -56,7 +56,7 @@ async fn sizes_that_the_disk_cannot_reserve_are_refused() {
         ("a=1G b=500G", Some("shop/b of 500G")),
         ("a=2G b=4G c=4G", Some("shop/c of 4G")),
     ] {
-        let refused = refused.map(|volume| format!("there is no room for the volume {volume}"));
+        let refused = refused.map(|volume| format!("not enough disk space for the volume {volume}"));
         assert_eq!(refusal(&room, volumes).await, refused, "{volumes}");
     }
 }
@@ -88,5 +88,8 @@ async fn volume_does_not_change_its_kind() {
     let mut request = request("a=1G");
     request.source = request.source.replace("size=", "cloud=#true size=");
     let Err(ClientError::Refused(refused)) = room.api().plan(&request).await else { panic!("it is planned") };
-    assert_eq!(refused.message, "the volume `shop/a` is on its node's own disk, and can't change that");
+    assert_eq!(
+        refused.message,
+        "the volume `shop/a` is on its node's own disk, and its type can't be changed"
+    );
 }

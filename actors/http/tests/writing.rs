@@ -203,10 +203,7 @@ async fn a_registry_that_can_not_be_asked_does_not_hold_up_what_runs_already() {
     room.fake.images.slow_down(Duration::from_secs(60));
     let again = api.deploy(&file(SHOP)).await.unwrap();
     assert_eq!((again.state, again.warnings.len()), (DeployState::Succeeded, 2));
-    assert!(
-        again.warnings[1].message.starts_with("web: what r.test/web:1 means now isn't known"),
-        "{again:?}"
-    );
+    assert!(again.warnings[1].message.starts_with("web: r.test/web:1 can't be resolved"), "{again:?}");
     let plan = api.plan(&file(SHOP)).await.unwrap();
     assert!(plan.is_empty() && plan.services.iter().all(|service| service.warnings.len() == 1));
     // A new tag can't be known, so it is refused, in time.
@@ -388,7 +385,7 @@ async fn a_write_without_a_quorum_names_the_nodes_that_are_missing() {
     room.refuse(Some(ProposeError::NotLeader { leader: None }));
     let error = refused(room.api().scale(&workload("shop/web"), 2).await);
     assert_eq!(error.code, Code::Unavailable);
-    assert_eq!(error.reason.unwrap(), "2 of 3 voters are needed, and up are node-1");
+    assert_eq!(error.reason.unwrap(), "2 of 3 voters are needed; voters up: node-1");
     assert!(error.hint.unwrap().contains("start node-2, node-3 again"));
 }
 

@@ -94,7 +94,7 @@ fn passed_on(cluster: &Cluster, request: &Parts, now: Timestamp) -> Result<Calle
     });
     let (token, address) = whose.ok_or_else(|| {
         ApiError::new(Code::Unauthorized, "the request isn't authorized any more")
-            .because("the node that is asked knows no such token")
+            .because("the target node doesn't know this token")
             .hint("if the token was made a moment ago: try again")
     })?;
     Ok(Caller {
@@ -173,15 +173,14 @@ fn judge<B: Backend>(
         };
     };
     if route.access == Access::Local {
-        return Err(ApiError::new(Code::Forbidden, format!("{path} is for the machine itself"))
+        return Err(ApiError::new(Code::Forbidden, format!("{path} is only available locally"))
             .because("it is answered over the node's local socket only")
-            .hint("log in to the node and ask there, as root"));
+            .hint("log in to the node, and send the request as root"));
     }
     let named = route.names_in(path).into_iter().flatten().find(|(name, _)| *name == "project");
     let project: Option<ProjectName> =
         named.map(|(_, text)| text.parse()).transpose().map_err(|error: mill_model::names::NameError| {
-            ApiError::new(Code::BadRequest, "the path names nothing that can exist")
-                .because(error.to_string())
+            ApiError::new(Code::BadRequest, "invalid name in the path").because(error.to_string())
         })?;
     if route.access.admits(&caller.role, project.as_ref()) {
         return Ok(());
@@ -211,7 +210,7 @@ pub(super) fn note_refused<B: Backend>(server: &Inner<B>, caller: &Caller, route
 
 fn locked_out(wait: Duration) -> ApiError {
     ApiError::new(Code::Overloaded, "too many authentications from this address have failed")
-        .because("nothing from there is tried for a while, whatever its token is")
+        .because("requests from this address are temporarily rejected, even with a valid token")
         .hint(format!(
             "try again in {} s; over the node's local socket there is no such wait",
             wait.as_secs().saturating_add(1)
@@ -220,12 +219,12 @@ fn locked_out(wait: Duration) -> ApiError {
 }
 
 fn too_often(token: &str, wait: Duration) -> ApiError {
-    ApiError::new(Code::Overloaded, format!("token `{token}` asks too often"))
+    ApiError::new(Code::Overloaded, format!("token `{token}` exceeded its rate limit"))
         .because(format!(
-            "it has {} requests a second in the long run",
+            "the sustained limit is {} requests a second",
             mill_model::limits::TOKEN_REQUESTS_PER_SECOND
         ))
-        .hint("wait a moment between requests, or follow a stream instead of asking again and again")
+        .hint("wait a moment between requests, or follow a stream instead of polling")
         .retry_after(wait)
 }
 
@@ -233,14 +232,14 @@ fn no_cluster(is_member: bool, was: Option<&str>) -> ApiError {
     if let Some(was) = was.filter(|_| !is_member) {
         return ApiError::new(Code::Unavailable, "this daemon belongs to no cluster any more")
             .because(was)
-            .hint("`mill join` takes it into a cluster again, as a new node; `mill init` makes one of it");
+            .hint("`mill join` adds it to a cluster as a new node; `mill init` creates a new cluster");
     }
     match is_member {
         true => ApiError::new(Code::Unavailable, "the daemon is starting")
-            .because("it hasn't read its log to the end yet")
-            .hint("try again in a moment; a `mill init` that was cut short goes on by another"),
+            .because("it is still replaying its Raft log")
+            .hint("try again in a moment; if `mill init` was interrupted, run it again"),
         false => ApiError::new(Code::Unavailable, "this daemon belongs to no cluster yet")
-            .hint("`mill init` makes a cluster of this node, `mill join` takes it into one"),
+            .hint("`mill init` creates a cluster on this node, `mill join` joins an existing one"),
     }
 }
 
@@ -251,12 +250,12 @@ fn authenticate<'a>(
     now: Timestamp,
 ) -> Result<&'a mill_fsm::Token, ApiError> {
     let refused = |why: &str| {
-        ApiError::new(Code::Unauthorized, "the request isn't authorized")
-            .because(why)
-            .hint("MILL_TOKEN, the file that MILL_TOKEN_FILE names, or the context holds the token; `mill login` takes another")
+        ApiError::new(Code::Unauthorized, "the request isn't authorized").because(why).hint(
+            "the token comes from MILL_TOKEN, MILL_TOKEN_FILE or the context; `mill login` sets a new one",
+        )
     };
     let header = request.headers.get(AUTHORIZATION).ok_or_else(|| refused("there is no token"))?;
-    let text = header.to_str().map_err(|_| refused("the token is misspelt"))?;
+    let text = header.to_str().map_err(|_| refused("the token is malformed"))?;
     let text = bearer(text).ok_or_else(|| refused("there is no bearer token"))?;
     // The text itself is never repeated: it may be almost a token.
     let token: Token = text.parse().map_err(|error| refused(&format!("{error}")))?;
@@ -277,7 +276,7 @@ fn authenticate<'a>(
     match found.expires_at.filter(|_| found.is_expired(now)) {
         None => Ok(found),
         Some(end) => Err(refused(&format!("token `{}` expired at {end}; it is {now} now", found.name)).hint(
-            "ask an admin for another: `mill token create`; if the time is wrong, the node's clock is",
+            "ask an admin for another: `mill token create`; if that time is wrong, fix the node's clock",
         )),
     }
 }
@@ -305,7 +304,7 @@ fn unknown(path: &str) -> ApiError {
     let similar = closest(&path, plain.map(|route| route.path.to_owned()));
     let hint = match similar.first() {
         Some(similar) => format!("did you mean {similar}?"),
-        None => "the API is under /v1, as mill of the same version knows it".to_owned(),
+        None => "the API is under /v1; check that mill matches the server's version".to_owned(),
     };
     ApiError::new(Code::NotFound, format!("there is no route {path}")).hint(hint)
 }
@@ -314,7 +313,7 @@ fn untaken(method: &Method, path: &str) -> ApiError {
     let (short, methods): (String, _) = (path.chars().take(200).collect(), table::methods(path));
     let method: String = method.as_str().chars().take(20).collect();
     ApiError::new(Code::BadMethod, format!("{short} doesn't take {method}"))
-        .because(format!("it takes {methods}"))
+        .because(format!("allowed methods: {methods}"))
         .hint("GET reads, POST begins something, PUT sets a secret or the issuer, DELETE on a project undeploys it")
 }
 

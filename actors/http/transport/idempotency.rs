@@ -67,7 +67,7 @@ fn answer<B: Backend>(
 }
 
 fn shown_once(id: TokenId) -> ApiError {
-    ApiError::new(Code::Conflict, format!("this request has made token {id} already"))
+    ApiError::new(Code::Conflict, format!("this request has already created token {id}"))
         .because("a token is shown once, in the first answer: the cluster keeps only its hash")
         .hint(format!("if that answer was lost: `mill token revoke {id}`, and make another"))
 }
@@ -78,9 +78,9 @@ fn readable(key: &HeaderValue) -> Result<&str, ApiError> {
             && key.bytes().all(|byte| byte.is_ascii_graphic())
     };
     key.to_str().ok().filter(is_good).ok_or_else(|| {
-        ApiError::new(Code::BadRequest, "the idempotency key can't be one")
+        ApiError::new(Code::BadRequest, "invalid idempotency key")
             .because(format!("a key has 1 to {IDEMPOTENCY_KEY_CHARS_MAX} visible ASCII characters"))
-            .hint("a random UUID is a good one")
+            .hint("use a random UUID")
     })
 }
 

@@ -189,7 +189,7 @@ impl<B: Backend> ConnectionServer<B> {
             accepted = next => match accepted {
                 Ok(accepted) => Some(Some(accepted)),
                 Err(error) => {
-                    tracing::warn!(%error, "no connection accepted");
+                    tracing::warn!(%error, "failed to accept a connection");
                     tokio::time::sleep(self.server.timings.accept_rest).await;
                     Some(None)
                 }

@@ -70,8 +70,7 @@ impl ReadTarget {
 }
 
 fn wrong(word: &str, error: &dyn std::error::Error) -> ApiError {
-    ApiError::new(Code::BadRequest, format!("`{word}` in the query makes no sense"))
-        .because(error.to_string())
+    ApiError::new(Code::BadRequest, format!("invalid `{word}` in the query")).because(error.to_string())
 }
 
 impl<B: Backend> Server<B> {
@@ -114,7 +113,7 @@ impl<B: Backend> Inner<B> {
         asked.await.ok_or_else(|| {
             ApiError::new(Code::Unavailable, "no leader can confirm that this node is up to date")
                 .because("the cluster has no leader at the moment, or this node can't reach it")
-                .hint("try again in a moment, or ask without `consistent`: this node answers what it knows")
+                .hint("try again in a moment, or omit `consistent` to read this node's local state")
         })
     }
 }

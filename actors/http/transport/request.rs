@@ -35,9 +35,9 @@ pub(super) async fn answer<B: Backend>(
     let handled = AssertUnwindSafe(handle(&server, router, origin, request)).catch_unwind().await;
     let handled = handled.unwrap_or_else(|_| {
         tracing::error!(%method, %path, "handler panicked");
-        Err(ApiError::new(Code::Crashed, "the daemon failed over this request")
-            .because("its handler panicked; nothing else is hurt")
-            .hint("this is a defect of Mill: please report it with the daemon's log"))
+        Err(ApiError::new(Code::Crashed, "internal error while handling this request")
+            .because("its handler panicked; nothing else is affected")
+            .hint("this is a bug in Mill: please report it with the daemon's log"))
     });
     let mut response = handled.unwrap_or_else(|refused| refusal::response(&refused));
     // RFC 9110 §15.5.6

@@ -86,7 +86,9 @@ impl Outbox {
         };
         self.0 = delay.map(|delay| Retry { batch, at: Instant::now() + delay, collector });
         match trouble {
-            Some(reason) => Err(JobError::new(format_args!("the collector takes no batch: {reason}"))),
+            Some(reason) => {
+                Err(JobError::new(format_args!("failed to send a batch to the collector: {reason}")))
+            }
             None => Ok(format!("shipped so far: {}", tally.taken)),
         }
     }

@@ -99,7 +99,7 @@ impl<I: Driver> Ingress<I> {
         if *self.args.trouble.borrow() != trouble {
             match &trouble {
                 Some(trouble) => {
-                    warn!(trouble, "routes aren't served as they should be; another attempt follows");
+                    warn!(trouble, "failed to serve some routes; retrying");
                 }
                 None => info!("all routes are served"),
             }

@@ -108,7 +108,7 @@ impl NameServer {
     }
 
     fn try_again(&mut self, ctx: &ActorContext<Self>, error: &io::Error) {
-        warn!(%error, "the name server has no sockets; another attempt follows");
+        warn!(%error, "the name server has no sockets; retrying");
         self.close();
         self.again = Some(ctx.send_after(ctx.timings().dns_retry, Msg::Again));
     }

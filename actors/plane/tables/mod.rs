@@ -33,13 +33,13 @@ pub(super) enum SetError {
     #[error("tables of revision {offered} are older than those installed, {installed}")]
     Stale { offered: u64, installed: u64 },
     /// Of another version. The old ones stay.
-    #[error("the tables can't be understood")]
+    #[error("the tables can't be decoded")]
     Unreadable {
         /// Reason that the tables can't be read.
         source: UnreadableTables,
     },
     /// Followed, and not written: acknowledged tables must be there after a restart.
-    #[error("the tables are followed, but can't be kept")]
+    #[error("the tables are in use, but can't be saved")]
     Disk {
         /// The disk's reason.
         source: ProcessError,
@@ -117,7 +117,7 @@ async fn load(kept: &AtomicFile) -> Result<Option<Tables>, ProcessError> {
     let decoded = v1::Tables::decode(bytes.as_slice()).ok();
     let tables = decoded.as_ref().and_then(|wire| Tables::try_from(wire).ok());
     if tables.is_none() {
-        warn!("tables of another version are passed over, the daemon will send its own");
+        warn!("ignoring tables of another version; the daemon will send new ones");
     }
     Ok(tables)
 }

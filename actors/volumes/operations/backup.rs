@@ -49,7 +49,7 @@ pub(super) enum BackupError {
     Volume { id: VolumeId, source: VolumeError },
     #[error("`before` can't run")]
     Command(#[source] ContainerError),
-    #[error("`before` has ended with {code}: {output}")]
+    #[error("`before` exited with {code}: {output}")]
     CommandFailed { code: u8, output: String },
     #[error("its files can't be copied on the node's disk")]
     Copy(#[from] std::io::Error),

@@ -77,7 +77,7 @@ async fn serve<O: NodeDrivers>(
             answers
                 .send(Ok(MirrorResponse { changes: batch.changes.into() }))
                 .await
-                .map_err(|_| Status::cancelled("the caller has left"))?;
+                .map_err(|_| Status::cancelled("the caller has disconnected"))?;
             if batch.ends_pass {
                 break;
             }

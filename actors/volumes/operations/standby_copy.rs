@@ -52,7 +52,7 @@ async fn serve<O: NodeDrivers>(
     };
     let answer = async |kind| {
         let sent = answers.send(Ok(StandbyResponse { kind: Some(kind) })).await;
-        sent.map_err(|_| Status::cancelled("the caller has left"))
+        sent.map_err(|_| Status::cancelled("the caller has disconnected"))
     };
     let volumes = node.outside.drivers().volumes();
     let mut standby = volumes.open_standby(id, copy, committed).await.map_err(|error| failed(&error))?;

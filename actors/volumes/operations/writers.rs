@@ -122,7 +122,7 @@ impl<C: Containers> Drop for Frozen<C> {
             // The task outlives the volume's actor. Listing a container resumes it, and is no error if it isn't paused.
             runtime.spawn(async move {
                 while let Err(error) = containers.list(&alloc).await {
-                    warn!(%alloc, %error, "a paused container can't be resumed yet; another attempt follows");
+                    warn!(%alloc, %error, "a paused container can't be resumed yet; retrying");
                     tokio::time::sleep(retry_after).await;
                 }
                 drop(guard);

@@ -29,7 +29,7 @@ pub enum AddressError {
     #[error("`{text}` is neither `https` nor `ssh`; Mill's API always uses TLS")]
     Scheme { text: String },
     /// No host, or something behind the port.
-    #[error("`{text}` is no address: it is `https://HOST[:PORT]` or `ssh://[USER@]HOST[:PORT]`")]
+    #[error("invalid address `{text}`: expected `https://HOST[:PORT]` or `ssh://[USER@]HOST[:PORT]`")]
     Form { text: String },
 }
 

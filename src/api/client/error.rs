@@ -64,7 +64,7 @@ pub enum ClientError {
     #[error("{endpoint} answered with more than {max} bytes")]
     TooLarge { endpoint: String, max: usize },
     /// A stream's event is longer than any that makes sense.
-    #[error("{endpoint} sent an event without end")]
+    #[error("{endpoint} sent an event that is too large")]
     Endless { endpoint: String, source: TooLong },
     /// The request can't be written down.
     #[error("the request can't be sent")]
@@ -83,13 +83,13 @@ pub enum Disconnect {
     #[error("the connection broke")]
     Socket(#[source] Box<tokio_tungstenite::tungstenite::Error>),
     /// It ended in good order, but too early.
-    #[error("the stream ended without its end")]
+    #[error("the stream ended unexpectedly")]
     Early,
     /// It was lost again and again before anything came.
     #[error("each new connection was lost as well")]
     Unsteady,
     /// Nothing was heard any more.
-    #[error("nothing was heard for {0:?}")]
+    #[error("no data received for {0:?}")]
     Silent(Duration),
 }
 
@@ -141,7 +141,7 @@ impl ClientError {
                 "if a node was removed or the CA rotated since the token was made, its CA may have ended: run `mill token create` on a node, and use the new token. Otherwise this is another cluster, or the connection is intercepted"
             }
             Self::Clock { .. } => {
-                "is the clock right, here and on the node (`date`)? `mill cert list`, there, shows when certificates end"
+                "check the clock here and on the node (`date`); `mill cert list` on the node shows when certificates expire"
             }
             Self::NotTls { .. } => {
                 return Some(format!(
@@ -149,16 +149,16 @@ impl ClientError {
                 ));
             }
             Self::Deadline { .. } => {
-                "whether it was done isn't known: `mill status` shows; `mill actors` shows what the node is busy with"
+                "the outcome is unknown: check `mill status`; `mill actors` shows what the node is busy with"
             }
-            Self::Cut { .. } => "whether it was done isn't known: `mill status` shows",
+            Self::Cut { .. } => "the outcome is unknown: check `mill status`",
             Self::Garbled { .. } | Self::Endless { .. } | Self::TooLarge { .. } => {
-                "the address may be another program's, or Mill's of another version: compare `mill --version` here and there"
+                "another program or another version of Mill may be listening there: compare `mill --version` on both machines"
             }
             Self::Unexplained { .. } => {
-                "something else answers there, or a proxy between: Mill always says why"
+                "the response came from a proxy or another program: Mill's errors always include a reason"
             }
-            Self::Request { .. } => "this is a defect of Mill: please report it with the command",
+            Self::Request { .. } => "this is a bug in Mill: please report it with the command",
             Self::Refused(error) => {
                 return error.hint.clone().or_else(|| Some(default_hint(error.code).to_owned()));
             }
@@ -170,21 +170,23 @@ impl ClientError {
 /// Returns the advice for a refusal that brings none.
 const fn default_hint(code: Code) -> &'static str {
     match code {
-        Code::Unauthorized => "MILL_TOKEN, or the context, holds another cluster's or an expired token",
-        Code::Forbidden => "ask an admin of the cluster for a token that may",
-        Code::NotFound => "`mill services`, `mill allocs --all` and `mill nodes` list what there is",
-        Code::Ambiguous => "say which: PROJECT/SERVICE for a service, the whole id for an alloc",
+        Code::Unauthorized => {
+            "the token in MILL_TOKEN or the context has expired, or belongs to another cluster"
+        }
+        Code::Forbidden => "ask an admin of the cluster for a token with this permission",
+        Code::NotFound => "`mill services`, `mill allocs --all` and `mill nodes` list the available names",
+        Code::Ambiguous => "use PROJECT/SERVICE for a service, the whole id for an alloc",
         Code::Overloaded | Code::Unavailable | Code::Deadline => {
             "try again in a moment; `mill doctor` on the node looks for the cause"
         }
-        Code::Crashed => "the part that failed was started again: try again; `mill actors` shows its error",
+        Code::Crashed => "the failed component was restarted: try again; `mill actors` shows its error",
         Code::NoImage => "check the image's name and tag, and that it was pushed",
-        Code::Conflict | Code::Unplaceable => "`mill status` shows how things stand",
+        Code::Conflict | Code::Unplaceable => "`mill status` shows the current state",
         Code::Outdated => "run the command again",
         Code::DataAtRisk => "`--yes` confirms the change",
-        Code::NotYet => "a later version of Mill does this",
+        Code::NotYet => "this requires a later version of Mill",
         Code::BadConfig => "fix the errors above; nothing was changed",
-        Code::BadRequest | Code::TooLarge => "`--help` shows what the command takes",
+        Code::BadRequest | Code::TooLarge => "`--help` shows the command's usage",
         // What this client asks, a server of its version takes.
         Code::BadMethod | Code::Unknown => {
             "the cluster runs another version of Mill: compare `mill --version` here and there"

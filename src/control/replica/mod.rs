@@ -102,7 +102,7 @@ pub enum Fault {
     #[error(transparent)]
     Oversized(#[from] EntryTooLarge),
     /// The consensus wants a state installed that didn't come with the message that announced it.
-    #[error("the state as of index {index} is to be installed and isn't there")]
+    #[error("the snapshot to install at index {index} is missing")]
     NoState {
         /// Its last index.
         index: u64,

@@ -104,16 +104,14 @@ pub enum AcmeError {
     #[error("the ACME server doesn't know the cluster's account")]
     UnknownAccount,
     /// The server didn't get the answer to its challenge from the host.
-    #[error("{host} doesn't prove itself to the ACME server: {reason} ({})", resolution(host, addresses))]
+    #[error("{host} failed the ACME challenge: {reason} ({})", resolution(host, addresses))]
     Unproved { host: String, reason: String, addresses: Vec<IpAddr> },
     /// The server didn't find the record that was set.
-    #[error(
-        "{host} doesn't prove itself to the ACME server: {reason} (did all name servers have the record in time?)"
-    )]
+    #[error("{host} failed the ACME challenge: {reason} (did all name servers have the record in time?)")]
     NoRecord { host: String, reason: String },
     #[error(transparent)]
     Dns(#[from] DnsError),
-    #[error("the ACME server answers something else than RFC 8555 says")]
+    #[error("the ACME server's response doesn't conform to RFC 8555")]
     Protocol(#[source] Box<dyn std::error::Error + Send + Sync>),
     #[error("the ACME server didn't finish in time")]
     Deadline,
@@ -121,7 +119,7 @@ pub enum AcmeError {
 
 fn resolution(host: &str, addresses: &[IpAddr]) -> String {
     match addresses {
-        [] => format!("the leader's name server knows no address of {host}"),
+        [] => format!("the leader's name server can't resolve {host}"),
         _ => {
             let addresses: Vec<String> = addresses.iter().map(ToString::to_string).collect();
             format!(

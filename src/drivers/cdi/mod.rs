@@ -100,7 +100,7 @@ impl Registry {
                 match Specification::read(&path) {
                     Ok(specification) => registry.add(specification),
                     Err(error) => {
-                        tracing::warn!(path = %path.display(), %error, "this CDI specification is passed over");
+                        tracing::warn!(path = %path.display(), %error, "ignoring this CDI specification");
                     }
                 }
             }

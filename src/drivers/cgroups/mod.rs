@@ -101,7 +101,7 @@ pub enum CgroupError {
         source: Arc<io::Error>,
     },
     /// A file doesn't hold what the kernel promises.
-    #[error("{path} doesn't hold what it should")]
+    #[error("{path} has unexpected content")]
     Malformed { path: PathBuf },
     /// The process ends before the answer is there.
     #[error("interrupted")]

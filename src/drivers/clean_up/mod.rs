@@ -167,22 +167,22 @@ impl fmt::Display for RunningInstance {
 #[derive(Debug, Error)]
 pub enum SweepError {
     /// A containerd doesn't do as it is asked.
-    #[error("containerd at {} can't be swept", socket.display())]
+    #[error("containerd at {} can't be cleaned up", socket.display())]
     Containerd { socket: PathBuf, source: RuntimeError },
     /// Mill's own containerd, which has to run to be looked into, doesn't come up.
-    #[error("Mill's own containerd can't be looked into")]
+    #[error("Mill's own containerd can't be inspected")]
     Own { source: OwnError },
     /// A container doesn't go.
     #[error("the container can't be removed")]
     Container { source: ContainerError },
     /// Cgroups can't be read or removed.
-    #[error("cgroups can't be swept")]
+    #[error("cgroups can't be cleaned up")]
     Cgroup { source: CgroupError },
     /// Ports stay mapped.
-    #[error("mapped ports can't be taken away")]
+    #[error("mapped ports can't be removed")]
     Datapath { source: DatapathError },
     /// Interfaces can't be listed or removed.
-    #[error("the mesh's interface can't be taken away")]
+    #[error("the mesh's interface can't be removed")]
     Mesh { source: MeshError },
     /// A file, directory, mount or process refuses.
     #[error("failed to {doing} {}", path.display())]

@@ -107,7 +107,7 @@ impl MachineSweep {
                 Ok(own) => self.own = Some(own),
                 // This containerd is removed as a whole, with its contents, so there is no need to list them.
                 Err(error) if self.place.own_containerd && !matches!(error, OwnError::Foreign { .. }) => {
-                    tracing::warn!(%error, "own containerd not looked into");
+                    tracing::warn!(%error, "failed to inspect Mill's own containerd");
                     self.own = ManagedContainerd::find(&own).map_err(|source| SweepError::Own { source })?;
                     self.is_silent = self.own.is_some();
                 }

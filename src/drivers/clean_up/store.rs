@@ -91,7 +91,7 @@ pub(super) async fn remove_namespace(containerd: &Containerd) -> Result<(), Runt
     containerd.release(COLLECT_LEASE, true).await?;
     let mut content = containerd.content();
     let statuses = content.list_statuses(api::ListStatusesRequest { filters: vec![] });
-    for status in containerd.call("list what is being written", statuses).await?.statuses {
+    for status in containerd.call("list active writes", statuses).await?.statuses {
         let aborted = content.abort(api::AbortRequest { r#ref: status.r#ref });
         RuntimeError::unless_not_found(containerd.call("drop a blob's beginning", aborted).await)?;
     }

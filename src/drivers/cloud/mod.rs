@@ -72,7 +72,7 @@ pub enum CloudError {
     Unreachable(#[source] reqwest::Error),
     #[error("the provider answers {status}: {message}")]
     Refused { status: u16, message: String, retry_after: Option<Duration> },
-    #[error("the provider's answer isn't as its API describes it")]
+    #[error("unexpected response from the provider")]
     Malformed,
     #[error("the provider's action has failed: {message}")]
     ActionFailed { message: String },

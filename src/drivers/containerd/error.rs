@@ -12,27 +12,27 @@ use thiserror::Error;
 #[derive(Debug, Clone, Error)]
 pub enum RuntimeError {
     /// No answer in time.
-    #[error("containerd, asked to {asked}, didn't answer within {}", humane(*after))]
+    #[error("containerd failed to {asked}: no response within {}", humane(*after))]
     Deadline { asked: &'static str, after: Duration },
     /// No process listens on the socket, or the connection broke.
-    #[error("containerd, asked to {asked}, isn't reachable")]
+    #[error("containerd failed to {asked}: it isn't reachable")]
     Unreachable {
         asked: &'static str,
         /// The transport's word.
         source: Arc<Status>,
     },
-    #[error("containerd, asked to {asked}, found none")]
+    #[error("containerd failed to {asked}: not found")]
     NotFound { asked: &'static str, source: Arc<Status> },
-    #[error("containerd, asked to {asked}, has it already")]
+    #[error("containerd failed to {asked}: already exists")]
     AlreadyExists { asked: &'static str, source: Arc<Status> },
     /// Any other answer.
-    #[error("containerd, asked to {asked}, failed")]
+    #[error("containerd failed to {asked}")]
     Refused { asked: &'static str, source: Arc<Status> },
     /// An answer that lacks what the API promises, or that can't be read.
-    #[error("containerd, asked to {asked}, gave an answer that can't be read")]
+    #[error("containerd failed to {asked}: invalid response")]
     Malformed { asked: &'static str },
     /// Content that should be smaller.
-    #[error("{digest} has more than the {most} bytes that Mill reads of such content")]
+    #[error("{digest} exceeds the limit of {most} bytes for such content")]
     TooLarge { digest: Digest, most: u64 },
 }
 

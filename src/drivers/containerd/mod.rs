@@ -94,7 +94,7 @@ impl Containerd {
     /// [`Self::version`] with another deadline.
     pub(crate) async fn version_within(&self, deadline: Duration) -> Result<String, RuntimeError> {
         let mut client = api::version_client::VersionClient::with_interceptor(self.channel(), self.stamp());
-        let answer = self.call_within(deadline, "tell its version", client.version(())).await?;
+        let answer = self.call_within(deadline, "report its version", client.version(())).await?;
         Ok(answer.version)
     }
 

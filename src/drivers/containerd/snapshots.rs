@@ -22,7 +22,7 @@ impl Containerd {
     /// Returns true if a snapshot with this name or key exists.
     pub(crate) async fn has_snapshot(&self, key: &str) -> Result<bool, RuntimeError> {
         let request = snap::StatSnapshotRequest { snapshotter: SNAPSHOTTER.to_owned(), key: key.to_owned() };
-        let result = self.call("tell of a snapshot", self.snapshots().stat(request)).await;
+        let result = self.call("inspect a snapshot", self.snapshots().stat(request)).await;
         Ok(RuntimeError::unless_not_found(result)?.is_some())
     }
 
@@ -81,7 +81,7 @@ impl Containerd {
 
     /// Directory that holds the snapshots, as this machine sees it.
     pub(crate) async fn snapshot_root(&self) -> Result<PathBuf, RuntimeError> {
-        let asked = "tell where snapshots are";
+        let asked = "locate snapshots";
         let filter = format!("type==io.containerd.snapshotter.v1,id=={SNAPSHOTTER}");
         let mut client =
             api::introspection_client::IntrospectionClient::with_interceptor(self.channel(), self.stamp());

@@ -56,7 +56,7 @@ pub enum StartError {
     Subpath { subpath: String, path: String, source: Arc<io::Error> },
     #[error(transparent)]
     Cdi(#[from] UnknownDevice),
-    #[error("the container can't be described to the runtime")]
+    #[error("the container's runtime spec can't be built")]
     Spec(#[from] SpecError),
     /// The image's record or config is unusable.
     #[error("the image can't be used")]
@@ -65,7 +65,7 @@ pub enum StartError {
     #[error(transparent)]
     Target(#[from] TargetError),
     /// The image's files can't be looked into.
-    #[error("the image's files can't be looked into ({doing})")]
+    #[error("the image's files can't be inspected ({doing})")]
     Rootfs {
         doing: &'static str,
         /// The system's word.
@@ -76,7 +76,7 @@ pub enum StartError {
     )]
     Volume { path: String, source: Arc<io::Error> },
     /// The directory for the container's own layer can't be made.
-    #[error("what the container writes can't be kept at {path}")]
+    #[error("the container's writable layer can't be stored at {path}")]
     Layer {
         path: PathBuf,
         /// The system's word.
@@ -88,7 +88,7 @@ pub enum StartError {
         /// The system's word.
         source: Arc<io::Error>,
     },
-    #[error("what it is to run can't be laid down at {path}")]
+    #[error("the container's command can't be written to {path}")]
     Memory {
         path: PathBuf,
         /// The system's word.
@@ -101,9 +101,9 @@ pub enum StartError {
         said: String,
     },
     /// A leftover of the same name can't be removed.
-    #[error("what is left of `{name}` can't be removed")]
+    #[error("the leftover container `{name}` can't be removed")]
     Leftover { name: ContainerName, source: Box<ContainerError> },
-    #[error("it was called off: {0}")]
+    #[error("the start was cancelled: {0}")]
     CalledOff(Failure),
     /// The kernel doesn't map its ports.
     #[error("its ports can't be mapped")]
@@ -219,7 +219,7 @@ pub enum ContainerError {
     #[error("`{command}` ran longer than {} s and was killed", after.as_secs_f64())]
     ExecDeadline { command: String, after: Duration },
     /// A FIFO for an executed program's output can't be made.
-    #[error("no output of a program in the container can be had by way of {path}")]
+    #[error("the output pipe {path} for a command in the container can't be created")]
     Fifo {
         path: PathBuf,
         /// The system's word.

@@ -365,7 +365,7 @@ impl Containers for FakeContainers {
     }
 
     async fn stop_signal(&self, name: &ContainerName) -> Result<Signal, ContainerError> {
-        self.ask("tell of a container").await?;
+        self.ask("inspect a container").await?;
         let state = self.state();
         let fake = state.containers.get(name);
         let fake = fake.ok_or_else(|| ContainerError::NotFound { name: name.clone() })?;
@@ -446,7 +446,7 @@ impl Containers for FakeContainers {
     }
 
     async fn probe(&self, _: Duration) -> Result<(), ContainerError> {
-        Ok(self.ask("tell its version").await?)
+        Ok(self.ask("report its version").await?)
     }
 
     async fn disk_use(&self) -> BTreeMap<ContainerName, Bytes> {

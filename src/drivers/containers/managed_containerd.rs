@@ -77,7 +77,7 @@ pub enum OwnError {
     #[error("{path} is too long for a socket")]
     PathTooLong { path: PathBuf },
     /// One runs at the same place for another home.
-    #[error("process {pid} is a containerd of another home: by {settings} its root isn't {root}")]
+    #[error("process {pid} is a containerd for another data directory: its root in {settings} isn't {root}")]
     Foreign { pid: u32, settings: PathBuf, root: PathBuf },
     /// A file or process can't be made.
     #[error("can't {doing} {path}")]
@@ -108,7 +108,7 @@ impl ManagedContainerd {
         }
         let mut found = Self::find(config)?;
         if let Some(lost) = found.take_if(|own| has_lost_its_root(own.pid)) {
-            tracing::warn!(pid = lost.pid, root = %config.root.display(), "containerd's files are gone: another takes its place");
+            tracing::warn!(pid = lost.pid, root = %config.root.display(), "containerd's files are gone; starting a new containerd");
             lost.end(timings.runtime_deadline).await.map_err(system("stop", &socket))?;
         }
         let own = match found {
@@ -123,7 +123,7 @@ impl ManagedContainerd {
         if own.started
             && let Err(error) = own.end(timings.runtime_deadline).await
         {
-            tracing::warn!(pid = own.pid, %error, "a containerd that doesn't answer doesn't end");
+            tracing::warn!(pid = own.pid, %error, "failed to stop an unresponsive containerd");
         }
         Err(silent)
     }

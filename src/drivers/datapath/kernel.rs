@@ -131,7 +131,8 @@ impl KernelDatapath {
 
     /// Tries all programs, including those for the node's own processes.
     async fn try_with_hosts(&self) -> Result<Vec<&'static str>, String> {
-        netns::cookie().map_err(|error| format!("the kernel numbers no network namespaces: {error}"))?;
+        netns::cookie()
+            .map_err(|error| format!("the kernel doesn't support network namespace cookies: {error}"))?;
         let programs = [for_containers(), HOSTS.to_vec()].concat();
         self.try_out(programs.clone()).await.map(|()| programs).map_err(|error| error_chain(&error))
     }

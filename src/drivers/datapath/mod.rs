@@ -254,7 +254,7 @@ impl fmt::Display for DatapathRepair {
         match self {
             Self::Programs => f.write_str("programs attached"),
             Self::Node => f.write_str("the node's addresses written"),
-            Self::Guards => f.write_str("what containers may not reach written"),
+            Self::Guards => f.write_str("blocked destinations written"),
             Self::Address(address) => write!(f, "{address} put on lo"),
             Self::Stray(address) => write!(f, "{address} taken off lo"),
             Self::Reserved => f.write_str("the pool's ports reserved"),
@@ -283,13 +283,13 @@ pub enum DatapathError {
         source: Arc<io::Error>,
     },
     /// The kernel, or what it says of itself, doesn't fit.
-    #[error("the kernel takes no such BPF programs or maps")]
+    #[error("the kernel doesn't support these BPF programs or maps")]
     Load {
         /// The loader's word.
         source: Arc<aya::EbpfError>,
     },
     /// One program is refused.
-    #[error("the kernel doesn't take the BPF program `{name}`")]
+    #[error("the kernel rejected the BPF program `{name}`")]
     Program {
         name: &'static str,
         /// The loader's word.
@@ -319,7 +319,7 @@ pub enum DatapathError {
     #[error("`{name}` has no cgroup")]
     NoCgroup { name: ContainerName },
     /// The loopback device doesn't take an address.
-    #[error("{address} can't be put on lo, or taken off it")]
+    #[error("{address} can't be added to or removed from lo")]
     Address {
         address: Ipv6Addr,
         /// The system's word.

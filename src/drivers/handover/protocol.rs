@@ -29,7 +29,7 @@ pub(super) fn replace_request(manager: &ServiceManager) -> u8 {
 /// Reason why a plane isn't replaced.
 #[derive(Debug, Error)]
 pub enum HandoverError {
-    #[error("no plane that passes its sockets on listens at {}", path.display())]
+    #[error("no data plane is listening for a socket handover at {}", path.display())]
     Absent { path: PathBuf, source: io::Error },
     #[error("the running plane has closed the connection")]
     Refused,
@@ -83,7 +83,7 @@ pub fn listen(
                 accepted = listener.accept() => match accepted {
                     Ok((client, _)) => drop(clients.spawn(serve(client, sockets.clone(), replace))),
                     Err(error) => {
-                        warn!(%error, "no connection accepted");
+                        warn!(%error, "failed to accept a connection");
                         tokio::time::sleep(rest).await;
                     }
                 },

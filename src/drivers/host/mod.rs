@@ -65,7 +65,7 @@ pub fn be_killed_last(score: i32) {
     if said == Some(0)
         && let Err(error) = fs::write(OOM_SCORE, score.to_string())
     {
-        tracing::warn!(%error, "where memory runs out this process may be killed before containers are");
+        tracing::warn!(%error, "if memory runs out, this process may be killed before containers are");
     }
 }
 

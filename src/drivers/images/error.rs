@@ -27,7 +27,7 @@ pub enum PullError {
     },
     /// It was pushed to the cluster, and no node gives it.
     #[error(
-        "`{image}` can't be had from any node: {reason}; `mill up --build` or `mill image push` sends it again"
+        "`{image}` isn't available from any node: {reason}; `mill up --build` or `mill image push` sends it again"
     )]
     NoCopy { image: Box<ImageRef>, reason: String },
     /// The registry has it for other machines only.
@@ -58,7 +58,7 @@ pub enum PullError {
         source: Arc<reqwest::Error>,
     },
     /// The connection was there, and broke in the middle of an answer.
-    #[error("the registry of `{image}` broke off its answer to {url}")]
+    #[error("the registry of `{image}` interrupted its response to {url}")]
     BrokenOff {
         /// As asked for.
         image: Box<ImageRef>,
@@ -80,9 +80,9 @@ pub enum PullError {
     /// A redirect, or the address of a token service, that Mill doesn't follow.
     #[error("the registry's redirect at {url} can't be followed: {problem}")]
     Redirect { url: String, problem: RedirectProblem },
-    #[error("`{text}` is no address")]
+    #[error("invalid address `{text}`")]
     NoAddress { text: String },
-    #[error("the node's login at the registry can't be had")]
+    #[error("failed to get the node's registry credentials")]
     Helper(#[from] HelperError),
     /// Less came than was announced.
     #[error("{url} ended after {got} of {announced} bytes")]
@@ -93,7 +93,7 @@ pub enum PullError {
         /// Bytes that should have.
         announced: u64,
     },
-    #[error("{url} isn't what its digest says: {wanted}")]
+    #[error("{url} doesn't match its digest {wanted}")]
     DigestMismatch {
         url: String,
         /// Digest that was expected.
@@ -158,8 +158,8 @@ fn remedy(problem: &CertificateError) -> String {
             let kind = if matches!(expected, ServerName::IpAddress(_)) { "IP" } else { "DNS" };
             let name = expected.to_str();
             format!(
-                "it isn't for `{name}`. One that is has that as its alternative name: `openssl req -x509 … -addext \
-                 subjectAltName={kind}:{name}`"
+                "it isn't valid for `{name}`. Add that as a subject alternative name: `openssl req -x509 … \
+                 -addext subjectAltName={kind}:{name}`"
             )
         }
         other => other.to_string(),
@@ -169,9 +169,9 @@ fn remedy(problem: &CertificateError) -> String {
 /// Reason why a redirect isn't followed.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum RedirectProblem {
-    #[error("it is one of too many")]
+    #[error("too many redirects")]
     TooMany,
-    #[error("it leads from TLS to {to}")]
+    #[error("it downgrades from TLS to {to}")]
     Unencrypted { to: String },
 }
 

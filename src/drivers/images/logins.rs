@@ -40,7 +40,7 @@ pub struct CredentialHelper(String);
 
 /// Error of parsing a helper's name.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[error("`{0}` is no credential helper: letters, digits, `-`, `_` and `.`, such as `ecr-login`")]
+#[error("invalid credential helper `{0}`: expected letters, digits, `-`, `_` and `.`, such as `ecr-login`")]
 pub struct CredentialHelperError(String);
 
 impl CredentialHelper {

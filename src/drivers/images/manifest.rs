@@ -210,7 +210,7 @@ pub(super) fn choose(
             image: image.clone().into(),
             wanted: machine.to_string(),
             found: match offered.is_empty() {
-                true => "no machine at all".to_owned(),
+                true => "unknown platforms".to_owned(),
                 false => offered.join(", "),
             },
         }

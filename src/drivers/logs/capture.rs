@@ -179,7 +179,7 @@ impl Writer {
         let segment = last.and_then(|id| match Segment::resume(&directory, &name, id, now()) {
             Ok(segment) => Some(segment),
             Err(error) => {
-                warn!(stream = %name, %error, "log can't be continued, a new file is begun");
+                warn!(stream = %name, %error, "can't append to the log; starting a new file");
                 None
             }
         });
@@ -247,7 +247,7 @@ impl Writer {
                 if std::mem::replace(&mut self.splices, false) {
                     warn!(
                         stream = %self.name,
-                        "the file system knows no splice: output is copied, and killing mill can lose some of it"
+                        "the file system doesn't support splice: output is copied, and killing mill can lose some of it"
                     );
                 }
                 self.copy_some(room)

@@ -258,7 +258,7 @@ pub enum LogError {
         source: io::Error,
     },
     /// Something else lies where the pipe should.
-    #[error("{} is no pipe", path.display())]
+    #[error("{} isn't a pipe", path.display())]
     NoPipe { path: PathBuf },
     /// Another capture has the pipe.
     #[error("{} is read by another process", path.display())]

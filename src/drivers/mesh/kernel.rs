@@ -98,9 +98,9 @@ impl KernelMesh {
             }
         };
         state.name = Some(name.clone());
-        let family = family().map_err(refused("speak of WireGuard"))?;
+        let family = family().map_err(refused("open the WireGuard netlink API"))?;
         let device = Device { family, name };
-        let found = device.found().map_err(refused("tell of WireGuard's peers"))?;
+        let found = device.found().map_err(refused("list WireGuard's peers"))?;
         for step in steps(&found, wanted, &state.told) {
             changes.push(self.take(&device, &step)?);
         }
@@ -140,7 +140,7 @@ impl KernelMesh {
             return Ok(Peers::new());
         };
         let found = family().and_then(|family| Device { family, name: &name }.found());
-        let found = found.map_err(refused("tell of WireGuard's peers"))?;
+        let found = found.map_err(refused("list WireGuard's peers"))?;
         Ok(found.peers.into_iter().map(|(key, peer)| (key, peer.state)).collect())
     }
 }
@@ -155,7 +155,7 @@ impl Mesh for KernelMesh {
         aside(|| match family() {
             Ok(_) => Ok(MeshBackend::Kernel),
             Err(Errno::NOENT) => tunnel::can_be_had().map(|()| MeshBackend::Userspace),
-            Err(errno) => Err(refused("speak of WireGuard")(errno)),
+            Err(errno) => Err(refused("open the WireGuard netlink API")(errno)),
         })
         .await
     }

@@ -124,7 +124,7 @@ impl Links {
         for net in found.difference(&wanted) {
             match change(Message::DelAddress(address(link.index, *net)), ACKNOWLEDGED) {
                 Ok(()) | Err(Errno::ADDRNOTAVAIL) => changes.push(Change::Stray(*net)),
-                Err(errno) => return Err(refused("take an address away")(errno)),
+                Err(errno) => return Err(refused("remove an address")(errno)),
             }
         }
 

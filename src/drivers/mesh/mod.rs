@@ -268,7 +268,7 @@ impl fmt::Display for Change {
             Self::Link => f.write_str("interface set up"),
             Self::Address(net) => write!(f, "{net} added"),
             Self::Stray(net) => write!(f, "{net} removed"),
-            Self::Key(key) => write!(f, "known as {key}"),
+            Self::Key(key) => write!(f, "public key set to {key}"),
             Self::Port(port) => write!(f, "listens on port {port}"),
             Self::Peer(key) => write!(f, "peer {key} set"),
             Self::Gone(key) => write!(f, "peer {key} removed"),
@@ -292,13 +292,13 @@ pub enum MeshError {
         key: MeshPublicKey,
     },
     /// No new key can be drawn.
-    #[error("no mesh key can be made")]
+    #[error("failed to generate a mesh key")]
     Random { source: Arc<crate::random::RandomError> },
     /// There is an interface of that name, and it isn't this Mill's.
     #[error("the interface {name} belongs to another program")]
     Taken { name: String },
     /// The machine gives no TUN device.
-    #[error("no TUN device can be had{}", for_name(.name))]
+    #[error("no TUN device is available{}", for_name(.name))]
     Tun {
         /// Its name; empty: any.
         name: String,
@@ -306,7 +306,7 @@ pub enum MeshError {
         source: Arc<io::Error>,
     },
     /// The port can't be had.
-    #[error("UDP port {port} can't be listened on")]
+    #[error("failed to listen on UDP port {port}")]
     Port {
         port: NonZeroU16,
         /// The system's word.

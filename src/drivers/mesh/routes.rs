@@ -109,7 +109,7 @@ pub(super) fn limit(
         Err(Errno::SRCH) if mtu.is_none() => Ok(()),
         // The machine doesn't speak IPv6.
         Err(_) if to.addr().is_ipv6() => Ok(()),
-        result => result.map_err(refused("limit packets to a node")),
+        result => result.map_err(refused("set the MTU for a node")),
     }
 }
 

@@ -164,10 +164,10 @@ pub enum CredentialsError {
     #[error("TLS refuses it")]
     Tls(#[from] rustls::Error),
     /// The CAs are none.
-    #[error("others can't be told by it")]
+    #[error("its CA certificates can't verify peers")]
     Authorities(#[from] rustls::client::VerifierBuilderError),
     /// Every number makes a name, so this never comes; the type can't say so.
-    #[error("a node has no such name")]
+    #[error("invalid TLS name for a node")]
     Name(#[from] rustls::pki_types::InvalidDnsNameError),
 }
 
@@ -189,7 +189,7 @@ pub enum NetError {
         from: IpAddr,
     },
     /// Another node answers at the address, or a caller claims to be another node.
-    #[error("the machine at {at} can't prove to be node {node}")]
+    #[error("the machine at {at} failed to authenticate as node {node}")]
     Impostor { node: NodeId, at: SocketAddr },
 }
 

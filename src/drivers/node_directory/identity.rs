@@ -59,7 +59,7 @@ pub enum IdentityError {
     #[error("its version is not {VERSION}")]
     Version,
     /// A field is missing or makes no sense.
-    #[error("`{field}` is missing or makes no sense")]
+    #[error("`{field}` is missing or invalid")]
     Field { field: &'static str },
 }
 

@@ -55,14 +55,14 @@ pub enum NodeDirectoryError {
     #[error("another mill daemon uses {path}")]
     Locked { path: PathBuf },
     /// A key that others than its owner can read.
-    #[error("{path} can be read by others (mode {mode:o}): the key must be taken as known")]
+    #[error("{path} can be read by others (mode {mode:o}): treat the key as compromised")]
     Exposed {
         /// The key's file.
         path: PathBuf,
         mode: u32,
     },
     /// Key file that another user may read and change.
-    #[error("{path} belongs to user {owner}, not to the one that runs mill: the key must be taken as known")]
+    #[error("{path} belongs to user {owner}, not to the one that runs mill: treat the key as compromised")]
     Foreign {
         /// The key's file.
         path: PathBuf,
@@ -70,7 +70,7 @@ pub enum NodeDirectoryError {
         owner: u32,
     },
     /// A key or a certificate that a member has isn't there: only part of its directory was copied or restored, say.
-    #[error("{path} is missing: the node can't go on without it")]
+    #[error("{path} is missing: the node can't run without it")]
     Missing { path: PathBuf },
     /// `node.kdl` isn't what Mill wrote.
     #[error("failed to read {path}")]

@@ -18,7 +18,7 @@ pub struct Validity {
 
 /// A text that is no certificate, or none whose validity can be read.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[error("it isn't a certificate that says when it is valid")]
+#[error("it isn't a certificate with a validity period")]
 pub struct ValidityError;
 
 /// Tags of DER (X.690 §8).

@@ -30,7 +30,7 @@ pub struct MailServer {
 pub enum DestinationError {
     #[error("an address begins with `https://`, `http://` or `mailto:`")]
     Url,
-    #[error("`{0}` is no e-mail address")]
+    #[error("invalid e-mail address `{0}`")]
     Mailbox(String),
     #[error("`mailto:` needs a mail server (`--smtp`), and other addresses take none")]
     ServerMismatch,

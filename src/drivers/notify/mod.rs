@@ -31,7 +31,7 @@ pub enum NotifyError {
     Unreachable(#[source] reqwest::Error),
     #[error("it answered with the status {0}")]
     Refused(reqwest::StatusCode),
-    #[error("the mail server didn't take it: {0}")]
+    #[error("the mail server rejected the message: {0}")]
     Smtp(lettre::transport::smtp::Error),
     #[error("the e-mail can't be written")]
     Mail(#[from] lettre::error::Error),

@@ -118,7 +118,7 @@ pub enum ProbeFailure {
     #[error(transparent)]
     Status(Box<BadAnswer>),
     /// The path can't be asked for.
-    #[error("`{path}` is no path that HTTP could ask for")]
+    #[error("`{path}` isn't a valid HTTP path")]
     Path {
         /// The path that was requested.
         path: String,

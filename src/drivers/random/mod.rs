@@ -9,7 +9,7 @@ use thiserror::Error;
 
 /// The kernel gave no random bytes.
 #[derive(Debug, Error)]
-#[error("failed to draw random bytes")]
+#[error("failed to generate random bytes")]
 pub struct RandomError(#[source] Errno);
 
 /// A source of random bytes.

@@ -92,15 +92,15 @@ pub enum SealError {
     #[error("this node is sealed until `mill unseal`")]
     Sealed,
     /// Sealed by another cluster, or with a key that was replaced.
-    #[error("it was sealed with another cluster's key")]
+    #[error("it was encrypted with another cluster's key")]
     OtherKey,
     /// Not what was sealed.
-    #[error("the sealed value is damaged")]
+    #[error("the encrypted value is damaged")]
     Damaged,
     /// Sealed for something else.
-    #[error("the sealed value belongs to something else")]
+    #[error("the encrypted value belongs to another object")]
     OtherLabel,
-    #[error("the value can't be sealed")]
+    #[error("the value can't be encrypted")]
     Encryption,
 }
 

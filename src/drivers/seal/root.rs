@@ -38,13 +38,13 @@ const RAMFS_MAGIC: u32 = 0x8584_58f6;
 /// Reason why a node isn't unsealed. Contains nothing of a share.
 #[derive(Debug, Error)]
 pub enum UnsealError {
-    #[error("this is no share, or it has a typing error")]
+    #[error("the share is invalid or mistyped")]
     Form,
     #[error("this is a share of another cluster")]
     OtherCluster,
-    #[error("the shares don't give the key, and are forgotten")]
+    #[error("the shares don't reconstruct the key, and were discarded")]
     Mismatch,
-    #[error("the key can't be kept in {path}")]
+    #[error("the key can't be stored in {path}")]
     Memory { path: PathBuf, source: io::Error },
 }
 

@@ -112,7 +112,7 @@ pub enum SocketsError {
     /// The kernel's tables can't be read.
     #[error("failed to read {path}")]
     Read { path: String, source: io::Error },
-    #[error("the kernel doesn't end connections")]
+    #[error("the kernel failed to close connections")]
     Disconnect { source: io::Error },
     /// The work was cancelled: the runtime shuts down.
     #[error("looking for listeners was cancelled")]

@@ -129,7 +129,7 @@ impl ServiceManager {
         let Some(socket) = &self.socket else { return false };
         let sent = socket.send(said, descriptor);
         if let Err(error) = &sent {
-            warn!(%error, said, "the service manager can't be told");
+            warn!(%error, said, "failed to notify the service manager");
         }
         sent.is_ok()
     }

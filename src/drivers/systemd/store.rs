@@ -35,7 +35,7 @@ impl FdStore {
         let (store, mut sockets) = (Self { manager: manager.clone(), ..Self::default() }, Sockets::new());
         let passed = passed(&|name| std::env::var_os(name), std::process::id());
         if !passed.is_empty() {
-            info!(count = passed.len(), "descriptors found that an earlier process left");
+            info!(count = passed.len(), "inherited descriptors from an earlier process");
         }
         for (descriptor, name) in passed {
             let held = owned(descriptor);

@@ -187,7 +187,10 @@ async fn a_registry_that_vanishes_in_the_middle_and_comes_back_sends_no_byte_twi
         let stumbled = told.wait_for(|(now, _)| now.trouble.is_some()).await.unwrap().0.clone();
         let trouble = stumbled.trouble.unwrap();
         // The report may come before or after the first attempt to connect again.
-        assert!(trouble.contains("broke off") || trouble.contains("can't be reached"), "{trouble}");
+        assert!(
+            trouble.contains("interrupted its response") || trouble.contains("can't be reached"),
+            "{trouble}"
+        );
         line.mend().await;
     };
     let (pulled, ()) = tokio::join!(pull, trouble);

@@ -60,7 +60,7 @@ async fn a_program_that_linux_refuses_says_what_it_lacks() {
     for (argv, said) in [
         (&["/volume/sleep"][..], "it needs the capability NET_RAW, which the container lacks"),
         (&["/volume/script"], "it is a script whose first line doesn't begin with `#!`"),
-        (&["/volume/windows"], "its first line ends in a carriage return, as files from Windows have it"),
+        (&["/volume/windows"], "its first line ends in a carriage return (Windows line endings)"),
         (&["/volume/foreign"], "it is made for riscv64, and this machine is "),
         (&["sleep", &large], "its arguments and variables are larger than Linux allows"),
     ] {

@@ -286,7 +286,7 @@ pub enum VolumeError {
     DeviceBusy { device: PathBuf },
     #[error("{device} doesn't have its new size yet")]
     NotGrown { device: PathBuf },
-    #[error("another node has had the volume since this one got it")]
+    #[error("another node has used the volume since it was attached to this one")]
     Fenced,
     #[error("the cloud volume isn't mounted on this node")]
     NotMounted,
@@ -300,7 +300,7 @@ pub enum VolumeError {
     },
     /// The node's disk has no room for it.
     #[error(
-        "the node's disk has no room for a volume of {size}: it can give {room}, and keeps some free for itself"
+        "the node's disk has no space for a volume of {size}: {room} is available, excluding the node's reserve"
     )]
     NoRoom {
         /// As asked for.
@@ -308,7 +308,7 @@ pub enum VolumeError {
         room: Bytes,
     },
     #[error(
-        "its file system has errors that need a decision: copy {image}, then repair it with `e2fsck -fy {image}`"
+        "its file system has errors that need manual repair: copy {image}, then run `e2fsck -fy {image}`"
     )]
     Damaged { image: PathBuf },
     #[error("the node has no data of the volume: no container has run with it, or its disk isn't mounted")]
@@ -326,12 +326,12 @@ pub enum VolumeError {
     #[error("the volume is being reverted to this copy")]
     Reverting,
     #[error(
-        "the node's disk has too little space for a copy of its {}: it can give {}. `pause=#false` needs none",
+        "the node's disk has too little space for a copy of its {}: {} is available. `pause=#false` needs no copy",
         space(.used.0), space(.room.0)
     )]
     NoRoomForSnapshot { used: Bytes, room: Bytes },
     #[error(
-        "the disk has too little space for the new data beside the present data: it needs {}, and can give {}. Free some space, or stop the volume's services and discard its data with `mill volume reset {volume}` first",
+        "the disk has too little space for the new data beside the present data: {} is needed, and {} is available. Free some space, or stop the volume's services and discard its data with `mill volume reset {volume}` first",
         space(.needed.0), space(.room.0)
     )]
     NoRoomForCopy { volume: VolumeId, needed: Bytes, room: Bytes },

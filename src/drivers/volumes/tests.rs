@@ -159,13 +159,13 @@ async fn volume_leaves_a_twentieth_of_the_disk_free() {
     let refusal =
         async || disk.volumes.mount(&disk.id, STAMP, Some(Bytes(250 << 20))).await.unwrap_err().to_string();
     assert!(
-        refusal().await.contains("no room for a volume of 250M: it can give 243M"),
+        refusal().await.contains("no space for a volume of 250M: 243M is available"),
         "{}",
         refusal().await
     );
     assert_eq!((disk.volumes.status(&disk.id).await, disk.names()), (None, vec!["data.stamp".to_owned()]));
     disk.mount(8).await;
-    assert!(refusal().await.contains("no room"));
+    assert!(refusal().await.contains("no space"));
     assert_eq!(disk.status().await.size, Some(Bytes(8 << 20)));
     assert_eq!(disk.names(), ["data", "data.img", "data.stamp"]);
 }

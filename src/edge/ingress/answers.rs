@@ -44,23 +44,23 @@ pub(super) enum Refusal {
     NoHost,
     #[error("no site is served here")]
     NoRoute,
-    #[error("this route takes no WebSockets")]
+    #[error("WebSockets aren't enabled on this route")]
     NoWebSocket,
-    #[error("the path is another spelling of a guarded one")]
+    #[error("the path is ambiguous, and may match a protected route")]
     AmbiguousPath,
     #[error("the client is in none of the route's networks")]
     OtherNetwork,
     /// With the time until the client may ask again.
-    #[error("the client is above the route's rate")]
+    #[error("the client exceeded the route's rate limit")]
     TooFast(Duration),
     /// With the route's name.
-    #[error("the request has no user's password")]
+    #[error("the request has no valid credentials")]
     NoUser(String),
     #[error("the route's users aren't known")]
     NoUsers,
     #[error("the service of `forward-auth` doesn't answer")]
     NoAuthService,
-    #[error("the body is larger than the route takes")]
+    #[error("the body exceeds the route's size limit")]
     TooLarge,
     #[error("the replica didn't answer within the route's timeout")]
     Timeout,
@@ -74,7 +74,7 @@ pub(super) enum Refusal {
     NoReplica,
     #[error("no replica accepts connections")]
     Unreachable,
-    #[error("the replica broke off: {0}")]
+    #[error("the replica aborted the request: {0}")]
     BrokenOff(String),
     #[error("the request can't be forwarded: {0}")]
     Malformed(String),

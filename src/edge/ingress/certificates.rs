@@ -24,7 +24,7 @@ pub(super) enum CertificateError {
     Sealed(#[from] SealError),
     #[error("it isn't PEM")]
     Pem(#[from] pem::Error),
-    #[error("its private key doesn't fit")]
+    #[error("its private key doesn't match")]
     Key(#[from] rustls::Error),
     #[error("a self-signed certificate can't be made")]
     SelfSigned(#[from] rcgen::Error),

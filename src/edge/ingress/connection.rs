@@ -100,7 +100,7 @@ impl Serving {
                     // The port was closed.
                     Err(error) if error.kind() == io::ErrorKind::InvalidInput => return,
                     Err(error) => {
-                        warn!(%error, "no connection accepted");
+                        warn!(%error, "failed to accept a connection");
                         sleep(self.worker.timings.accept_rest).await;
                     }
                 }
@@ -139,7 +139,7 @@ impl Serving {
         let Incoming { stream, visitor, seat: _seat } = incoming;
         match TcpStream::from_std(stream) {
             Ok(stream) => self.greet(stream, visitor).await,
-            Err(error) => warn!(%error, "no connection served"),
+            Err(error) => warn!(%error, "failed to serve a connection"),
         }
     }
 
@@ -189,7 +189,7 @@ impl Serving {
     {
         let stream = match VisitorStream::new(stream, chosen, Arc::clone(&visitor), &self.worker.timings) {
             Ok(stream) => Box::new(stream),
-            Err(error) => return debug!(%error, "no connection served"),
+            Err(error) => return debug!(%error, "failed to serve a connection"),
         };
         let (mut speaking, mut closed) =
             (pin!(self.proxy.process_new(stream, &self.closed)), self.closed.clone());

@@ -150,7 +150,7 @@ impl ProxyHttp for Proxy {
 
     async fn request_filter(&self, session: &mut Session, visit: &mut Visit) -> Result<bool> {
         let Some(visitor) = Visitor::of(session).cloned() else {
-            return Error::e_explain(ErrorType::InternalError, "a connection without a visitor");
+            return Error::e_explain(ErrorType::InternalError, "a connection without client information");
         };
         // The connection itself knows for how long its visitor may be silent.
         session.set_read_timeout(None);
@@ -353,7 +353,7 @@ impl ProxyHttp for Proxy {
         if visit.proof.as_ref().is_some_and(|proof| !answers_challenge(response, proof)) {
             return Error::e_explain(
                 ErrorType::HTTPStatus(404),
-                "the replica knows no answer to the challenge",
+                "the replica has no response to the challenge",
             );
         }
         if let Some(lease) =

@@ -65,7 +65,7 @@ impl PortRequest {
         peer.options.upstream_tcp_sock_tweak_hook = Some(Arc::new(move |socket| {
             worker
                 .show_client(socket, client, address)
-                .or_err(ErrorType::SocketError, "the client can't be named")
+                .or_err(ErrorType::SocketError, "the client's address can't be passed on")
         }));
     }
 }

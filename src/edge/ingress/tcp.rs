@@ -36,7 +36,7 @@ pub(super) async fn accept(
             // The port was closed.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => return Ok(()),
             Err(error) => {
-                warn!(%error, %port, "no connection accepted");
+                warn!(%error, %port, "failed to accept a connection");
                 sleep(worker.timings.accept_rest).await;
             }
         }
@@ -63,7 +63,7 @@ pub(super) async fn relay(
     let port = found.published.at;
     let Some((mut replica, _lease)) = connect(worker, Arc::clone(&found), client).await else {
         if worker.failure_log.take().is_some() {
-            warn!(service = %found.service, %port, "no replica takes a connection");
+            warn!(service = %found.service, %port, "no replica accepts the connection");
         }
         return;
     };

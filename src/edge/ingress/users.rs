@@ -17,7 +17,7 @@ use thiserror::Error;
 pub(super) enum UserListError {
     #[error("their secret can't be decrypted")]
     Sealed(#[from] SealError),
-    #[error("their secret is no list of users")]
+    #[error("their secret isn't a valid user list")]
     Malformed(#[from] UsersError),
 }
 

@@ -60,7 +60,7 @@ enum Step {
 
 #[derive(Debug, Error)]
 enum BackupError {
-    #[error("`before` can't run, because {0} doesn't. After `mill stop {0}` it is left out")]
+    #[error("`before` can't run, because {0} isn't running. After `mill stop {0}` it is skipped")]
     NotRunning(Workload),
     #[error("a container has started or ended while its files were read")]
     Disturbed,

@@ -60,7 +60,7 @@ enum ProviderError {
         "the provider doesn't know its volume {0}: was it deleted there, or is the token of another account?"
     )]
     Missing(String),
-    #[error("it is attached to the server {0}, which didn't get it from this cluster: detach it there")]
+    #[error("it was attached to the server {0} outside this cluster: detach it there")]
     Foreign(u64),
     #[error("the provider says that it has detached it, but still lists it at the server {0}")]
     StillAttached(u64),

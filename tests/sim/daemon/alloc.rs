@@ -147,7 +147,7 @@ impl World {
         }
         if let Some(incarnation) = made {
             // The start was not approved.
-            let unwanted = Failure::Runtime { detail: "it isn't wanted any more".to_owned() };
+            let unwanted = Failure::Runtime { detail: "the alloc is no longer needed".to_owned() };
             self.launch(alloc, incarnation, Some(unwanted))?;
         }
         let actor = self.daemon()?.agent.actors.get_mut(alloc);

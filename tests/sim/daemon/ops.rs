@@ -168,7 +168,7 @@ impl World {
         if actor.is_some_and(|actor| actor.life.status().phase != Phase::Stopping) {
             return self.start(alloc, incarnation);
         }
-        let failure = Failure::Runtime { detail: "it isn't wanted any more".to_owned() };
+        let failure = Failure::Runtime { detail: "the alloc is no longer needed".to_owned() };
         self.input_in(1, (Key::Start, task), alloc, Input::StartFailed { incarnation, failure });
         Ok(())
     }

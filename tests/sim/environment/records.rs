@@ -60,7 +60,7 @@ impl World {
             return Ok(None);
         }
         note!(self, "the record of {alloc} can't be kept");
-        Ok(Some(Failure::Runtime { detail: "its record can't be kept".to_owned() }))
+        Ok(Some(Failure::Runtime { detail: "its record can't be saved".to_owned() }))
     }
 
     /// Simulates the effect of a power loss on task runs. If the start of a task was in progress according to the

@@ -59,8 +59,8 @@ fn warning(alloc: &AllocId, socket: &str) -> Warning {
         code: WarningCode::AbstractSocket,
         diagnostic: None,
         message: format!(
-            "{alloc} binds the abstract Unix socket `{socket}`, which no second one on its node can"
+            "{alloc} binds the abstract Unix socket `{socket}`, so a second replica on its node can't"
         ),
-        hint: Some("`replicas 1` and `update order=\"stop-first\"` keep them apart".to_owned()),
+        hint: Some("`replicas 1` and `update order=\"stop-first\"` avoid the conflict".to_owned()),
     }
 }

@@ -67,7 +67,7 @@ impl DeployIntent {
         let project = &target.name;
         caller.may_deploy(project)?;
         if self.grace.is_some_and(|time| time > DURATION_MAX) {
-            let reason = format!("it is at most {}", humantime::format_duration(DURATION_MAX));
+            let reason = format!("the maximum is {}", humantime::format_duration(DURATION_MAX));
             return Err(ApiError::new(Code::BadRequest, "the grace period is too long").because(reason));
         }
         cluster

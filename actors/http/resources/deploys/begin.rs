@@ -82,16 +82,18 @@ fn past(project: &Project, id: DeployId) -> Result<&DeployRecord, ApiError> {
     let history = || format!("`mill history {name}` lists the deploys that succeeded");
     let past = project.history.iter().find(|past| past.deploy == id).ok_or_else(|| {
         ApiError::new(Code::NotFound, format!("the history of `{name}` has no deploy #{id}"))
-            .because("only deploys of the project that have ended can be gone back to, and only the last of them are kept")
+            .because(
+                "a rollback needs a finished deploy of this project, and only the most recent ones are kept",
+            )
             .hint(history())
     })?;
     match past.outcome {
         _ if past.target.services.is_empty() && past.target.tasks.is_empty() => {
-            Err(ApiError::new(Code::Conflict, format!("deploy #{id} stopped everything of `{name}`"))
+            Err(ApiError::new(Code::Conflict, format!("deploy #{id} stopped all services of `{name}`"))
                 .hint(format!("`mill undeploy {name}` does that again; {}", history())))
         }
         Outcome::Succeeded => Ok(past),
-        outcome => Err(ApiError::new(Code::Conflict, format!("deploy #{id} can't be gone back to"))
+        outcome => Err(ApiError::new(Code::Conflict, format!("can't roll back to deploy #{id}"))
             .because(format!(
                 "it ended {}: its config never ran in full",
                 mill_views::deploys::ended(outcome).as_str()
@@ -107,9 +109,9 @@ fn last_good<'a>(cluster: &Cluster, project: &'a Project) -> Result<&'a DeployRe
     if let Some(open) = open {
         let id = open.id;
         return Err(ApiError::new(Code::Conflict, format!("deploy #{id} of `{name}` hasn't ended"))
-            .because("it isn't clear what to go back to while the config changes")
+            .because("the rollback target is ambiguous while a deploy is in progress")
             .hint(format!(
-                "`mill deploy --cancel {id}` takes it back; `mill rollback {name} --to N` names the deploy to go back to"
+                "`mill deploy --cancel {id}` cancels it; `mill rollback {name} --to N` rolls back to a specific deploy"
             )));
     }
     project.rollback_target().ok_or_else(|| {
@@ -127,7 +129,7 @@ async fn scale<B: Backend>(
     if replicas > REPLICAS_MAX {
         return Err(ApiError::new(Code::BadRequest, format!("{replicas} replicas are too many"))
             .because(format!("a service has at most {REPLICAS_MAX}"))
-            .hint("is the number right?"));
+            .hint("check the number of replicas"));
     }
     let mut spec = spec_with(&server, &caller, &workload)?;
     let scaled = spec.services.iter_mut().find(|service| service.name == workload.name);
@@ -213,7 +215,7 @@ fn check_service<B: Backend>(
 ) -> Result<(), ApiError> {
     if project.tasks.contains_key(&workload.name) {
         return Err(ApiError::new(Code::BadRequest, format!("`{workload}` is a task"))
-            .because("a task runs to its end")
+            .because("a task runs to completion")
             .hint(format!("`mill run {workload}` runs it again")));
     }
     if let Some(open) = cluster.open_deploys(&project.name).next() {
@@ -315,12 +317,12 @@ async fn promote<B: Backend>(
             });
             let reason = match &service {
                 _ if is_starting => "its canaries aren't healthy yet".to_owned(),
-                Some(service) => format!("`{service}` has no canaries that wait"),
-                None => "no canaries wait, and it isn't being watched".to_owned(),
+                Some(service) => format!("`{service}` has no canaries awaiting promotion"),
+                None => "no canaries await promotion, and the deploy isn't in its watch period".to_owned(),
             };
             return Err(ApiError::new(Code::Conflict, format!("deploy #{id} has nothing to promote"))
                 .because(reason)
-                .hint(format!("`mill deploy --attach {id}` shows how it stands")));
+                .hint(format!("`mill deploy --attach {id}` shows its progress")));
         }
         [first, ..] if !first.is_canary => TrialChange::EndWatch,
         _ => TrialChange::Promote(trials.iter().map(|trial| trial.step.name.clone()).collect()),

@@ -159,9 +159,9 @@ fn add_sizes(cluster: &Cluster, project: &ProjectName, container: &mut Container
 fn not_granted<T: ToString>(subject: &str, granted: &BTreeSet<T>, option: &str) -> ApiError {
     let granted: Vec<String> = granted.iter().map(ToString::to_string).collect();
     let reason = if granted.is_empty() {
-        "its grant names none".to_owned()
+        "its grant allows none".to_owned()
     } else {
-        format!("its grant names only {}", granted.join(", "))
+        format!("its grant allows only {}", granted.join(", "))
     };
     ApiError::new(Code::Forbidden, format!("this token can't use {subject}"))
         .because(reason)

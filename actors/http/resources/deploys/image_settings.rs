@@ -78,8 +78,8 @@ pub(in crate::http) async fn main_ports<B: Backend>(
             (Ok(None), None) => notes.entry(name).or_default().push(Warning {
                 code: WarningCode::ImagePort,
                 diagnostic: None,
-                message: format!("the image exposes no port, so Mill takes {}", defaults::PORT),
-                hint: Some("`port 8080` names another".to_owned()),
+                message: format!("the image exposes no port, so Mill uses {}", defaults::PORT),
+                hint: Some("`port 8080` sets another port".to_owned()),
             }),
             (Err(_), Some(deployed)) => _ = ports.insert(name, deployed.number),
             (Err(failure), None) => _ = unread.insert(name, failure.to_string()),
@@ -119,7 +119,7 @@ fn unused_by(service: &ServiceSpec, settings: &ImageConfig) -> Vec<Warning> {
         code: WarningCode::ImagePort,
         diagnostic: None,
         message: format!("the image sets PORT to {own}, Mill to {}, its first port", first.number),
-        hint: Some(format!("`port {own}` as the first one keeps the image's")),
+        hint: Some(format!("declare `port {own}` first to keep the image's value")),
     });
     let volumes = settings.unmounted_volumes(&service.container).into_iter().map(|path| Warning { code: WarningCode::ImageVolume, diagnostic: None,
         message: format!("the image's `VOLUME` {path} outlives restarts, but each new replica begins with the image's files"),

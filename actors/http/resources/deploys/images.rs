@@ -116,7 +116,7 @@ pub(in crate::http) async fn pin_task<B: Backend>(
         let Some(missing) = unresolved.iter().find(|one| one.workload == *name) else { continue };
         let Some(image) = last_run(cluster, &missing.image).filter(is_here) else { return Err(unresolved) };
         let message = format!(
-            "what {} means now isn't known ({}): {name} runs what it meant last",
+            "{} can't be resolved ({}): {name} runs the last known digest",
             missing.image, missing.failure
         );
         notes.insert(
@@ -145,7 +145,7 @@ fn kept(image: &ImageRef, failure: &Failure) -> Warning {
     Warning {
         code: WarningCode::ImageUnavailable,
         diagnostic: None,
-        message: format!("what {image} means now isn't known ({failure}): it keeps the digest that runs"),
+        message: format!("{image} can't be resolved ({failure}): keeping the current digest"),
         hint: Some("deploy again when its registry answers, if a newer one is wanted".to_owned()),
     }
 }
@@ -187,7 +187,7 @@ async fn patiently<I: Images>(
                 if again >= until {
                     return Err(error);
                 }
-                tracing::info!(%image, attempts, %error, "a tag is asked for again");
+                tracing::info!(%image, attempts, %error, "failed to resolve a tag; retrying");
                 tokio::time::sleep_until(again).await;
             }
             asked => return asked,

@@ -105,8 +105,8 @@ fn choose_node(
     let Some(chosen) = nodes.iter().min_by_key(|node| (!permits(node), node.facts.name != *policy.here))
     else {
         return Err(ApiError::new(Code::Unplaceable, format!("no node may run {workload}"))
-            .because("none has the labels that it asks for")
-            .hint("`mill node label NODE NAME=VALUE` gives one to the node that has its files"));
+            .because("no node has the required labels")
+            .hint("label the node that has its files: `mill node label NODE NAME=VALUE`"));
     };
     if nodes.iter().filter(|node| permits(node)).count() > 1 {
         notes.entry(workload.name.clone()).or_default().push(Warning::new(

@@ -40,7 +40,7 @@ pub(in crate::http) fn check(cluster: &Cluster, role: &Role, target: &ProjectSpe
                 target,
                 name,
                 &asked,
-                "no node that its `place` fits allows it to deployers",
+                "no node that matches its `place` allows it to deployers",
             ));
         }
         for node in nodes {

@@ -87,5 +87,5 @@ fn check_size(project: &ProjectSpec) -> Answer<()> {
     }
     Err(ApiError::new(Code::Conflict, "the project's files would be too large")
         .because(format!("a project has at most {} KiB of them", FILES_BYTES_MAX >> 10))
-        .hint("put some into the image"))
+        .hint("move some files into the image"))
 }

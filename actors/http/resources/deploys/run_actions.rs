@@ -85,7 +85,7 @@ pub(super) fn add_kept(
     checked.tasks.iter_mut().for_each(|spec| spec.depends_on.retain(exists));
     mill_config::validate(&checked).map(|_| kept).map_err(|complaints| {
         let first = complaints.list.first().map(|complaint| complaint.message.clone()).unwrap_or_default();
-        ApiError::new(Code::Conflict, "these services don't go with those that stay as they are")
+        ApiError::new(Code::Conflict, "these services are incompatible with the unchanged ones")
             .because(first)
             .hint("deploy all of the project")
     })

@@ -53,7 +53,7 @@ async fn deploy<B: Backend>(
     mut request: DeployRequest,
 ) -> Answer<Deploy> {
     if request.watch.is_some_and(|time| time > DURATION_MAX) {
-        return Err(ApiError::new(Code::BadRequest, "the watch is too long").because(format!(
+        return Err(ApiError::new(Code::BadRequest, "the watch period is too long").because(format!(
             "a deploy is watched for at most {}",
             humantime::format_duration(DURATION_MAX)
         )));
@@ -299,8 +299,8 @@ fn note_tasks_of_earlier_levels(cluster: &Cluster, spec: &ProjectSpec, notes: &m
             notes.entry(name.clone()).or_default().push(Warning {
                 code: WarningCode::TaskRunsOnDeploy,
                 diagnostic: None,
-                message: "after this deploy it runs at each one that changes it".to_owned(),
-                hint: Some("`on-deploy #false` leaves it to `mill run`".to_owned()),
+                message: "from now on, the task runs in every deploy that changes it".to_owned(),
+                hint: Some("with `on-deploy #false`, only `mill run` starts it".to_owned()),
             });
         }
     }

@@ -217,16 +217,19 @@ fn check_new(
     Ok((!short.is_empty()).then(|| Warning {
         code: WarningCode::VolumeSize,
         diagnostic: None,
-        message: format!("it may be placed on {}, without room for the volume {id}", short.join(" or ")),
-        hint: Some(format!("`place node=\"{best}\"` chooses a node with room")),
+        message: format!(
+            "it may be placed on {}, which has no space for the volume {id}",
+            short.join(" or ")
+        ),
+        hint: Some(format!("`place node=\"{best}\"` chooses a node with enough space")),
     }))
 }
 
 fn no_room(id: &VolumeId, size: Bytes, node: &NodeName, room: Bytes) -> ApiError {
-    ApiError::new(Code::Unplaceable, format!("there is no room for the volume {id} of {size}"))
+    ApiError::new(Code::Unplaceable, format!("not enough disk space for the volume {id} of {size}"))
         .because(format!(
-            "{node} can give it {}, since a size is reserved at once and a node keeps some room for itself",
+            "{node} has {} available: the full size is allocated up front, and a node keeps some space in reserve",
             human(room)
         ))
-        .hint("give it a smaller size, or make room; a new volume without a size takes only what it holds")
+        .hint("reduce the size, or free disk space; a new volume without a size uses only the space of its data")
 }

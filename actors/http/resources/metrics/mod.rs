@@ -118,7 +118,7 @@ fn allocs(page: &mut Exposition, here: &Top) {
     // Beyond 2^53 µs, 285 years of processor time, digits are lost.
     #[expect(clippy::cast_precision_loss, reason = "Prometheus' numbers are floats")]
     let float = |number: u64| number as f64;
-    metric("mill_alloc_cpu_seconds_total", Kind::Counter, "Processor time used.", &|alloc| {
+    metric("mill_alloc_cpu_seconds_total", Kind::Counter, "CPU time used.", &|alloc| {
         alloc.spent.map(|spent| float(spent.cpu_us) / 1e6)
     });
     metric(
@@ -133,7 +133,7 @@ fn allocs(page: &mut Exposition, here: &Top) {
         "Processes that the kernel killed because memory ran out.",
         &|alloc| alloc.spent.map(|spent| float(spent.oom_kills)),
     );
-    metric("mill_alloc_memory_limit_bytes", Kind::Gauge, "Memory that it can't exceed.", &|alloc| {
+    metric("mill_alloc_memory_limit_bytes", Kind::Gauge, "Memory limit.", &|alloc| {
         Some(float(alloc.limit.memory.0))
     });
     metric("mill_alloc_restarts_total", Kind::Counter, "Starts after a failure.", &|alloc| {
@@ -155,7 +155,7 @@ fn requests(page: &mut Exposition, traffic: &BTreeMap<Workload, Traffic>) {
         }
     }
     let name = "mill_ingress_request_duration_seconds";
-    page.metric(name, Kind::Histogram, "Time until the head of the response.");
+    page.metric(name, Kind::Histogram, "Time until the response headers.");
     for (service, traffic) in traffic {
         let ends = DURATIONS_MS.iter().map(|end| (f64::from(*end) / 1000.0).to_string());
         let mut below = 0;
@@ -186,10 +186,8 @@ async fn volumes(page: &mut Exposition, cluster: &Cluster, here: &NodeName, back
         }
     };
     gauge("mill_volume_size_bytes", "Size of a persistent volume.", |status| status.size);
-    gauge("mill_volume_used_bytes", "What the data of a persistent volume takes.", |status| status.used);
-    gauge("mill_volume_free_bytes", "Room that is left in a persistent volume with a size.", |status| {
-        status.free
-    });
+    gauge("mill_volume_used_bytes", "Space used by a persistent volume.", |status| status.used);
+    gauge("mill_volume_free_bytes", "Free space in a persistent volume with a size.", |status| status.free);
 }
 
 fn actors(page: &mut Exposition, trees: &[(&str, Option<ActorInfo>)]) {
@@ -225,7 +223,7 @@ fn whole(page: &mut Exposition, view: &View<'_>, cluster: &Cluster) {
 
     let open = cluster.deploys.values().filter(|deploy| deploy.outcome.is_none());
     let open = open.filter(|deploy| deploy.kind != DeployKind::Undeploy).count();
-    page.one("mill_deploys_unfinished", Kind::Gauge, "Deploys that wait or are under way.", open);
+    page.one("mill_deploys_unfinished", Kind::Gauge, "Deploys that are queued or running.", open);
 
     let name = "mill_volume_backup_timestamp_seconds";
     page.metric(name, Kind::Gauge, "When the latest backup of a volume began.");

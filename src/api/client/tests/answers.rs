@@ -134,7 +134,7 @@ async fn a_write_that_nothing_remembers_is_never_sent_again() {
     let server = Server::says("");
     let error = server.api().restart_actor("daemon/agent").await.unwrap_err();
     assert!(matches!(error, ClientError::Cut { .. }), "{error:?}");
-    assert!(error.hint().unwrap().contains("isn't known"));
+    assert!(error.hint().unwrap().contains("outcome is unknown"));
     assert_eq!(server.requests().len(), 1);
 }
 

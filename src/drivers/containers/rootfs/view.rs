@@ -63,7 +63,7 @@ fn overlay(layers: &[&Path], changes: Option<&Path>) -> Result<Files, StartError
     unshared.map_err(failed("make a mount namespace"))?;
     // What happens in the node still comes in (an unmount there must not be held up by this copy), nothing goes out.
     let flags = MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC;
-    mount_change("/", flags).map_err(failed("keep mounts to oneself"))?;
+    mount_change("/", flags).map_err(failed("set the mount propagation"))?;
 
     // A mount's options must fit into a page: with relative names four hundred layers do.
     let base = common_base(layers);

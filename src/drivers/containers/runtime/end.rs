@@ -94,7 +94,7 @@ impl RuntimeState {
     async fn remove_task(&self, name: &ContainerName) -> Result<(), ContainerError> {
         let id = name.to_string();
         let get = api::GetRequest { container_id: id.clone(), exec_id: String::new() };
-        let found = self.containerd.call("tell of a task", self.containerd.tasks().get(get)).await;
+        let found = self.containerd.call("inspect a task", self.containerd.tasks().get(get)).await;
         if RuntimeError::unless_not_found(found)?.is_some() {
             match self.kill(name, Signal::KILL, true).await {
                 // "process already finished" comes as not found: then its end is known.

@@ -288,7 +288,7 @@ impl Drop for InitHandoff {
             false => self.paths.remove(),
         };
         if let Err(error) = gone {
-            tracing::warn!(path = %self.paths.run.display(), %error, "what was to be run isn't taken away");
+            tracing::warn!(path = %self.paths.run.display(), %error, "failed to remove the container's command file");
         }
         self.heard.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.paths.told);
     }

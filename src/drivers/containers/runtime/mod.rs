@@ -200,7 +200,7 @@ impl Containers for Runtime {
             // Forget programs that a dead Mill executed in the container. A failure must not hide that the container
             // runs.
             if let Err(error) = self.shared.forget_executed(&name).await {
-                tracing::warn!(container = %name, %error, "what an earlier daemon executed isn't forgotten");
+                tracing::warn!(container = %name, %error, "failed to clean up exec processes of an earlier daemon");
             }
             // Each by itself: for a list of all tasks containerd asks every shim of the node.
             let task = self.shared.task(&name).await?;
@@ -390,12 +390,12 @@ impl RuntimeState {
     /// A container's task; `None`: it has none.
     async fn task(&self, name: &ContainerName) -> Result<Option<Process>, RuntimeError> {
         let request = api::GetRequest { container_id: name.to_string(), exec_id: String::new() };
-        let found = self.containerd.call("tell of a task", self.containerd.tasks().get(request)).await;
+        let found = self.containerd.call("inspect a task", self.containerd.tasks().get(request)).await;
         Ok(RuntimeError::unless_not_found(found)?.and_then(|found| found.process))
     }
 
     async fn record(&self, name: &ContainerName) -> Result<api::Container, ContainerError> {
-        let asked = "tell of a container";
+        let asked = "inspect a container";
         let request = api::GetContainerRequest { id: name.to_string() };
         let answer = self.containerd.call(asked, self.containerd.containers().get(request)).await;
         let answer = answer.map_err(|error| not_found(name, error))?;

@@ -49,7 +49,7 @@ impl LostShims {
             tokio::time::sleep(timings.runtime_delay(attempt)).await;
         }
         if runs() {
-            tracing::info!(%container, pid = shim.pid, "a shim is killed that containerd doesn't know");
+            tracing::info!(%container, pid = shim.pid, "killing an orphaned containerd shim");
             shim.kill(Path::new(PROC));
         }
     }

@@ -80,7 +80,7 @@ impl KernelDatapath {
             let error =
                 interfaces.and(self.ensure_firewall(must_check).await).err().map(|error| error_chain(&error));
             if let Some(error) = error.as_ref().filter(|_| error != last_error) {
-                warn!(error, "the container network can't be repaired; another attempt follows");
+                warn!(error, "the container network can't be repaired; retrying");
             }
             last_error = error;
         }

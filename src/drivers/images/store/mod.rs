@@ -243,7 +243,7 @@ fn unusable(image: &ImageRef, subject: &'static str, reason: InvalidImage) -> Pu
 
 async fn record(containerd: &Containerd, name: &str) -> Result<Option<api::Image>, RuntimeError> {
     let request = api::GetImageRequest { name: name.to_owned() };
-    let result = containerd.call("tell of an image", containerd.images().get(request)).await;
+    let result = containerd.call("inspect an image", containerd.images().get(request)).await;
     Ok(RuntimeError::unless_not_found(result)?.and_then(|answer| answer.image))
 }
 

@@ -166,7 +166,7 @@ async fn only_a_pipe_is_captured() {
     let path = rig.directory.path().join("file");
     std::fs::write(&path, "x").unwrap();
     let refused = logs.capture(&name, &path).await.map(|_| ()).unwrap_err();
-    assert_eq!(refused.to_string(), format!("{} is no pipe", path.display()));
+    assert_eq!(refused.to_string(), format!("{} isn't a pipe", path.display()));
     std::fs::remove_file(&path).unwrap();
     let refused = logs.capture(&name, &path).await.map(|_| ());
     assert!(matches!(refused, Err(LogError::Open { .. })), "{refused:?}");

@@ -15,7 +15,7 @@ impl RuntimeState {
         let container_id = name.to_string();
         let mut tasks = self.containerd.tasks();
         let get = api::GetRequest { container_id: container_id.clone(), exec_id: id.to_owned() };
-        let found = self.containerd.call("tell of a program", tasks.get(get)).await;
+        let found = self.containerd.call("inspect a process", tasks.get(get)).await;
         let process = found.ok().and_then(|found| found.process);
         // In a container that an earlier version has started, the program is a child of this process. Otherwise the
         // reaper ends it when it sees that this process is gone.

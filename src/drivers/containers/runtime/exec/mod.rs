@@ -176,7 +176,7 @@ impl RuntimeState {
 
     /// The container's own first process, called by another name.
     async fn process(&self, exec: &Exec) -> Result<Spec, ContainerError> {
-        let asked = "tell of a container";
+        let asked = "inspect a container";
         let record = self.record(&exec.name).await?;
         let spec = record.spec.ok_or(RuntimeError::Malformed { asked })?;
         let mut spec: Value =
@@ -212,7 +212,7 @@ impl RuntimeState {
                 Err(again) => error = again,
             }
         }
-        tracing::warn!(container = %exec.name, exec = %exec.id, %error, "a program ends with its container only");
+        tracing::warn!(container = %exec.name, exec = %exec.id, %error, "failed to kill an exec process; it runs until its container stops");
     }
 
     async fn delete_exec(&self, name: &ContainerName, id: &str) -> Result<(), RuntimeError> {
