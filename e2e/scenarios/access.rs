@@ -160,7 +160,7 @@ fn contexts_are_their_owners(laptop: &Mill) -> Result<(), Failed> {
     said(
         &laptop.run(&["status", "--context", "viewer"])?,
         2,
-        "others than its owner may read it",
+        "is accessible to other users",
         "an open file is refused",
     )?;
     set_mode(&file, 0o600)

@@ -51,5 +51,5 @@ fn ca_ends(machine: &mut Machine) -> Result<(), Failed> {
 
     root.ok(&["cert", "rotate-ca", "--keep", "0s", "--yes"])?;
     let list = root.ok(&["token", "list"])?;
-    expect(list.out.matches("never (its CA has ended)").count() == 2, "the tokens are still valid", list)
+    expect(list.out.matches("never (its CA has expired)").count() == 2, "the tokens are still valid", list)
 }

@@ -115,7 +115,7 @@ fn elsewhere(shop: &Shop) -> Result<(), Failed> {
         replicas.iter().find(|it| it.is("/node", "node-2")).or_fail("a replica on node-2")?.text("/id")?;
     let here = shop.hosts.all[0].address;
     let forward = shop.mill.begin(&["port-forward", id, "13000:3000", "--address", &here.to_string()])?;
-    forward.says("leads to port 3000")?;
+    forward.says("to port 3000 of")?;
     let answer = http::get(SocketAddr::new(here, 13000), "/hostname")?;
     expect(answer.body == id, "the replica answers", &answer)?;
     let inside = shop.mill.ok(&["debug", id, "hostname"])?;

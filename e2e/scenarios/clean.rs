@@ -107,7 +107,7 @@ fn cleaned(world: &World, empty: &ResourceNames) -> Result<(), Failed> {
     clean_ok(world, &["--yes"])?;
     nothing_is_left(world, empty)?;
     let again = clean_ok(world, &["--yes"])?;
-    expect(again.err.contains("nothing is left"), "twice is harmless", &again)
+    expect(again.err.contains("nothing to remove"), "twice is harmless", &again)
 }
 
 fn nothing_is_left(world: &World, empty: &ResourceNames) -> Result<(), Failed> {

@@ -78,7 +78,7 @@ fn forwarded(world: &World) -> Result<(), Failed> {
     let refused = world.mill.run(&["port-forward", "web", ":22"])?;
     expect(refused.code != 0 && refused.err.contains("it has 3000"), "a wrong port is refused", &refused)?;
     let forward = world.mill.begin(&["port-forward", "web", "13000:3000"])?;
-    forward.says("127.0.0.1:13000 leads to port 3000")?;
+    forward.says("forwarding 127.0.0.1:13000 to port 3000")?;
     let mut stream = TcpStream::connect("127.0.0.1:13000").or_fail("a connection")?;
     stream.set_read_timeout(Some(ENDS_WITHIN)).or_fail("a time limit")?;
     // The end of one connection holds up no other.

@@ -88,7 +88,7 @@ fn replicas(world: &World) -> Result<(), Failed> {
     expect(ran.out.contains("scaled shop/web to 1 as #7"), "and down again", &ran)?;
     runs(world, "v2", "1", 1)?;
     refused(&world.mill, &["restart", "wbe"], 4, "nothing called `wbe`", "`web`")?;
-    refused(&world.mill, &["scale", "web"], 2, "how many replicas", "`mill scale web 3`")
+    refused(&world.mill, &["scale", "web"], 2, "replicas is missing", "`mill scale web 3`")
 }
 
 /// Detached, attached to, replaced, called off, and left by Ctrl-C.
@@ -115,7 +115,7 @@ fn slow_deploys(world: &World) -> Result<(), Failed> {
     expect(ran.all().contains("cancelled shop #10"), "called off, whose it is by the file", &ran)?;
     cancelled(replacing.ended()?, 10)?;
     runs(world, "v2", "1", 1)?;
-    refused(mill, &["deploy", "--cancel"], 4, "no deploy of shop is under way", "`mill rollback shop`")?;
+    refused(mill, &["deploy", "--cancel"], 4, "no deploy of shop is in progress", "`mill rollback shop`")?;
 
     world.write("mill.kdl", &config("4", A_WHILE_MS))?;
     let left = mill.begin(&["deploy"])?;
@@ -211,7 +211,7 @@ fn looking(world: &World) -> Result<(), Failed> {
         (&["nodes"], "ready, leader"),
         (&["history"], "succeeded (current)"),
         (&["plan"], "up to date"),
-        (&["why", "web"], "it is as wanted"),
+        (&["why", "web"], "no problems found"),
         (&["inspect", "web"], "ROUND"),
         (&["inspect", &id], "phase: healthy"),
         (&["inspect", &node], "leader: true"),

@@ -30,13 +30,13 @@ fn recovery(machine: &mut Machine) -> Result<(), Failed> {
     let last = hosts.all[2].mill.clone();
     until("the question is asked", SETTLES_WITHIN, || {
         let asked = last.run(&["recover"])?;
-        let says = ["2 of 3 voters are needed, and up are node-3", "add `--yes` to confirm"];
+        let says = ["2 of 3 voters are needed, and these are up: node-3", "add `--yes` to confirm"];
         Ok(PollResult::at(says.iter().all(|says| asked.err.contains(says)), asked))
     })?;
     let refused = deploy(&hosts.all[2], "\"v2\"")?;
     expect(refused.err.contains("`mill recover` on a surviving node"), "it says what helps", &refused)?;
     let recovered = last.ok(&["recover", "--yes"])?;
-    expect(recovered.out.starts_with("node-3 leads"), "it leads alone", &recovered)?;
+    expect(recovered.out.starts_with("node-3 is the leader"), "it leads alone", &recovered)?;
     let second = deploy(&hosts.all[2], "\"v2\"")?;
     expect(second.code == 0, "the cluster takes changes again", &second)?;
 

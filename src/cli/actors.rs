@@ -83,7 +83,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &ActorsArgs) -> Result
         restart_actor(&of(&restart.node), &restart.path).await?;
         return match ui.json {
             true => ui.answer(&RestartAnswer { path: &restart.path }, |_, _| String::new()),
-            false => ui.say(&format!("{} is started again", restart.path)),
+            false => ui.say(&format!("restarted {}", restart.path)),
         };
     }
     let actors = of(&args.node).actors().await?;

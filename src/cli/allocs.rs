@@ -43,7 +43,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &AllocsA
     }
     let allocs = api.allocs(&query).await?;
     if allocs.is_empty() && !args.all {
-        ui.say("none alive; `--all` lists those that have ended too")?;
+        ui.say("no active allocs; `--all` includes those that have ended")?;
     }
     ui.answer(&allocs, |allocs, terminal| render(allocs, terminal))
 }

@@ -134,8 +134,9 @@ struct TerminationSignals {
 impl TerminationSignals {
     fn hook() -> Result<Self, CliError> {
         let hook = |kind| {
-            signal(kind)
-                .map_err(|error| CliError::new(Exit::Failed, "signals can't be received").source(&error))
+            signal(kind).map_err(|error| {
+                CliError::new(Exit::Failed, "failed to install signal handlers").source(&error)
+            })
         };
         Ok(Self { interrupt: hook(SignalKind::interrupt())?, terminate: hook(SignalKind::terminate())? })
     }

@@ -215,7 +215,7 @@ async fn issuer(ui: &mut Ui<'_>, api: &Api, args: &IssuerArgs) -> Result<(), Cli
     };
     ui.answer(&issuer, |issuer, _| {
         let contact = issuer.contact.as_deref().unwrap_or("-");
-        let ca = if issuer.ca.is_some() { "your own" } else { "those that the nodes trust" };
+        let ca = if issuer.ca.is_some() { "your own" } else { "the nodes' trusted CAs" };
         let provider = issuer.dns_provider.as_ref().map(ToString::to_string);
         let more = [
             ("DNS:      ", &provider),

@@ -231,9 +231,7 @@ fn told_of(context: &str, way: ConnectionTarget) -> Option<String> {
 fn remote(addr: &str, env: &dyn Fn(&str) -> Option<String>) -> Result<ConnectionTarget, CliError> {
     let parse = |text: &str| {
         text.parse().map_err(|wrong: mill_api::client::AddressError| {
-            CliError::usage("the address can't be used")
-                .source(&wrong)
-                .hint("`mill --addr https://10.0.0.1:4400 …`")
+            CliError::usage("invalid address").source(&wrong).hint("`mill --addr https://10.0.0.1:4400 …`")
         })
     };
     let mut listed = addr.split([',', '\n']).map(str::trim).filter(|text| !text.is_empty());

@@ -66,7 +66,7 @@ fn on(ui: &mut Ui<'_>, path: &Path, args: &ContextArgs) -> Result<(), CliError> 
     let contexts = Contexts::load(path)?;
     match &args.command {
         None | Some(ContextCommand::List) => {
-            ui.list(&all(&contexts), "no contexts; `mill login https://HOST:4400` makes one", list)
+            ui.list(&all(&contexts), "no contexts; `mill login https://HOST:4400` creates one", list)
         }
         Some(ContextCommand::Use { name }) => {
             if !contexts.contexts.contains_key(name) {
@@ -80,7 +80,7 @@ fn on(ui: &mut Ui<'_>, path: &Path, args: &ContextArgs) -> Result<(), CliError> 
             let Some(name) = name.as_ref().or(contexts.current.as_ref()) else {
                 return Err(CliError::usage("no context is in use")
                     .because(format!("{} names none", path.display()))
-                    .hint("`mill context use NAME` chooses one, `mill login URL` makes one"));
+                    .hint("`mill context use NAME` selects a context, `mill login URL` creates one"));
             };
             let shown = all(&contexts).into_iter().find(|shown| shown.name == *name);
             ui.answer(&shown.ok_or_else(|| no_such(&contexts, name))?, show)
@@ -120,11 +120,11 @@ fn show(shown: &ContextView, _: &Terminal) -> String {
 pub(crate) fn no_such(contexts: &Contexts, name: &str) -> CliError {
     let known: Vec<&str> = contexts.contexts.keys().map(String::as_str).collect();
     let hint = match known.as_slice() {
-        [] => "there is none yet: `mill login URL` makes one".to_owned(),
+        [] => "no contexts exist yet: `mill login URL` creates one".to_owned(),
         _ => format!("there are: {}", known.join(", ")),
     };
     CliError::usage(format!("there is no context `{name}`"))
-        .because("there is no login of that name")
+        .because("no login was saved under that name")
         .hint(hint)
 }
 
@@ -133,8 +133,8 @@ pub(crate) fn check_name(name: &str) -> Result<(), CliError> {
     let sign = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.' | '@');
     match !name.is_empty() && name.len() <= 100 && name.chars().all(sign) && !name.starts_with('-') {
         true => Ok(()),
-        false => Err(CliError::usage("a context can't be called so")
-            .because("a name has letters, digits, `-`, `_`, `.` and `@`, and begins with no `-`")
+        false => Err(CliError::usage("invalid context name")
+            .because("a name may contain letters, digits, `-`, `_`, `.` and `@`, and can't start with `-`")
             .hint("`mill login URL --name prod`")),
     }
 }

@@ -55,17 +55,17 @@ pub(crate) struct SshLogin {
 #[derive(Debug, Error)]
 pub(crate) enum ContextsError {
     /// Neither `XDG_CONFIG_HOME` nor `HOME` is set.
-    #[error("neither XDG_CONFIG_HOME nor {HOME_VARIABLE} says where contexts are kept")]
+    #[error("the config directory is unknown: set XDG_CONFIG_HOME or {HOME_VARIABLE}")]
     Homeless,
     /// It can't be read.
     #[error("{} can't be read", path.display())]
     Read { path: PathBuf, source: io::Error },
     /// Others can read it.
     #[cfg(unix)]
-    #[error("{} holds tokens, and others than its owner may read it", path.display())]
+    #[error("{} contains tokens, but is accessible to other users", path.display())]
     Open { path: PathBuf },
     /// It isn't what Mill wrote.
-    #[error("{} isn't what Mill wrote there", path.display())]
+    #[error("{} isn't a valid contexts file", path.display())]
     Garbled { path: PathBuf, source: serde_json::Error },
     /// It can't be written.
     #[error("{} can't be written", path.display())]
@@ -80,7 +80,7 @@ impl From<ContextsError> for CliError {
             ContextsError::Open { path } => format!("`chmod 600 {}`", path.display()),
             ContextsError::Garbled { path, .. } => {
                 format!(
-                    "fix the file, or remove it: `rm {}` forgets the clusters, not their tokens",
+                    "fix the file, or remove it: `rm {}` deletes the contexts, but doesn't revoke their tokens",
                     path.display()
                 )
             }
@@ -88,7 +88,7 @@ impl From<ContextsError> for CliError {
                 "check its permissions and the free disk space".to_owned()
             }
         };
-        Self::new(Exit::Usage, "the contexts can't be used").source(&error).hint(hint)
+        Self::new(Exit::Usage, "failed to access the saved contexts").source(&error).hint(hint)
     }
 }
 

@@ -89,7 +89,7 @@ pub(super) async fn copy(
         }
         (None, Some((name, path))) => upload(api, &find(name).await?, &query(path, true), &args.source).await,
         _ => Err(CliError::usage("one side must be in a container, and the other on this machine").hint(
-            "for example `mill cp db:/tmp/dump.sql .`; a path of this machine with a colon begins with `./`",
+            "for example `mill cp db:/tmp/dump.sql .`; start a local path that contains a colon with `./`",
         )),
     }
 }
@@ -136,7 +136,7 @@ async fn download(api: &Api, name: &str, query: &CopyQuery, destination: &str) -
 
 async fn print(ui: &mut Ui<'_>, api: &Api, name: &str, query: &CopyQuery) -> Result<(), CliError> {
     if io::stdout().is_terminal() {
-        return Err(CliError::usage("a tar archive isn't for a terminal")
+        return Err(CliError::usage("refusing to write a tar archive to a terminal")
             .hint("pipe it into `tar -x`, or name a destination"));
     }
     let (sender, mut parts) = mpsc::channel(1);

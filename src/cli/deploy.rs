@@ -120,7 +120,7 @@ async fn call_off(
             let project = super::workload::project_of(api, invocation, &args.file.source).await?;
             target_line::announce(ui, Some(&project.name))?;
             project.deploying.ok_or_else(|| {
-                CliError::new(Exit::Refused, format!("no deploy of {} is under way", project.name))
+                CliError::new(Exit::Refused, format!("no deploy of {} is in progress", project.name))
                     .because("there is nothing to cancel")
                     .hint(format!("to return to the previous deploy, run `mill rollback {}`", project.name))
             })?

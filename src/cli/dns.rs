@@ -41,7 +41,7 @@ fn render(answer: &DnsAnswer, terminal: &Terminal) -> String {
     let source = match answer.source {
         DnsSource::Cluster => terminal.paint(Colour::Green, "a cluster DNS name"),
         DnsSource::Missing => terminal.paint(Colour::Red, "doesn't exist"),
-        DnsSource::Forwarded => "no name of the cluster".into(),
+        DnsSource::Forwarded => "not a cluster DNS name".into(),
     };
     let mut text = format!("{}: {source}\n", answer.name);
     for record in &answer.records {

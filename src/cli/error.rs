@@ -219,16 +219,16 @@ impl From<io::Error> for CliError {
             io::ErrorKind::BrokenPipe => Self::new(Exit::Ok, ""),
             _ => Self::new(Exit::Failed, "the output can't be written")
                 .source(&error)
-                .hint("is the disk full, or the terminal gone?"),
+                .hint("check that the disk isn't full and the terminal is still open"),
         }
     }
 }
 
 impl From<serde_json::Error> for CliError {
     fn from(error: serde_json::Error) -> Self {
-        Self::new(Exit::Failed, "the answer can't be written as JSON")
+        Self::new(Exit::Failed, "failed to serialise the response as JSON")
             .source(&error)
-            .hint("this is a defect of Mill: please report it with the command")
+            .hint("this is a bug in Mill: please report it with the command")
     }
 }
 

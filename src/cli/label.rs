@@ -59,9 +59,9 @@ fn request(said: &[LabelChange]) -> Result<LabelRequest, CliError> {
             LabelChange::Not(name) => (name, !unset.insert(name.clone())),
         };
         if again || (set.contains_key(name) && unset.contains(name)) {
-            return Err(CliError::usage(format!("what is to become of the label `{name}`?"))
+            return Err(CliError::usage(format!("conflicting changes to the label `{name}`"))
                 .because("it is named twice")
-                .hint("`NAME=VALUE` takes the place of what was there: once is enough"));
+                .hint("specify each label once; `NAME=VALUE` replaces the existing value"));
         }
     }
     Ok(LabelRequest { set, unset })
@@ -106,9 +106,9 @@ mod tests {
             (&["-"], "`zone=a`"),
             (&["zone="], "`zone=a`"),
             (&["zone=a b"], "not ` `"),
-            (&["zone=a", "zone-"], "what is to become of the label `zone`?"),
-            (&["zone=a", "zone=b"], "what is to become of the label `zone`?"),
-            (&["zone-", "zone-"], "what is to become of the label `zone`?"),
+            (&["zone=a", "zone-"], "conflicting changes to the label `zone`"),
+            (&["zone=a", "zone=b"], "conflicting changes to the label `zone`"),
+            (&["zone-", "zone-"], "conflicting changes to the label `zone`"),
         ] {
             let error = asked(words).unwrap_err();
             assert!(error.contains(why), "{words:?}: {error}");

@@ -379,5 +379,5 @@ pub fn say(text: &str) {
 /// `14` or `#14`
 fn parse_deploy(text: &str) -> Result<DeployId, String> {
     let number = text.strip_prefix('#').unwrap_or(text);
-    number.parse().map(DeployId).map_err(|_| "a deploy is a number, as `mill history` lists them".to_owned())
+    number.parse().map(DeployId).map_err(|_| "expected a deploy number from `mill history`".to_owned())
 }

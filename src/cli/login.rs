@@ -64,7 +64,7 @@ struct LoggedIn {
 
 pub(crate) async fn login(ui: &mut Ui<'_>, args: &LoginArgs) -> Result<(), CliError> {
     let address: Address = args.url.parse().map_err(|wrong: mill_api::client::AddressError| {
-        CliError::usage("the address can't be used").source(&wrong).hint("`mill login https://10.0.0.1:4400`")
+        CliError::usage("invalid address").source(&wrong).hint("`mill login https://10.0.0.1:4400`")
     })?;
     // Found out first: a token that can't be kept is better not typed.
     let path = contexts::path(&|name| std::env::var(name).ok())?;

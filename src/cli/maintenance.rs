@@ -115,7 +115,7 @@ async fn turn_on(ui: &mut Ui<'_>, invocation: &Invocation, args: &OnArgs) -> Res
     let (routes, ports) = tokio::try_join!(api.routes(), api.ports())?;
     if !routes.iter().any(|route| route.service.project == project) {
         return Err(CliError::new(Exit::Refused, format!("{project} has no route that could serve a page"))
-            .because("published ports lead to the containers without looking at HTTP")
+            .because("published ports forward traffic to the containers without parsing HTTP")
             .hint("give it a route with `mill up --domain HOST`, or stop it with `mill stop`"));
     }
     let maintenance = Maintenance { message: args.message.clone(), page, allow_networks: args.allow.clone() };
@@ -124,7 +124,7 @@ async fn turn_on(ui: &mut Ui<'_>, invocation: &Invocation, args: &OnArgs) -> Res
     ui.line(&outcome, |_, _| format!("{project} serves the maintenance page"))?;
     for port in ports.iter().filter(|port| port.service.project == project) {
         ui.say(&format!(
-            "warning: the published port {} still leads to {}",
+            "warning: the published port {} still forwards to {}",
             port.listen.label(),
             port.service
         ))?;

@@ -36,17 +36,17 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &MeshArgs) -> Result<(
 fn render(mesh: &Mesh, terminal: &Terminal) -> String {
     let carrier = match mesh.carrier {
         Carrier::Kernel => "the kernel's WireGuard",
-        Carrier::Plane => "WireGuard in Mill's plane: this kernel has none",
+        Carrier::Plane => "WireGuard in the data plane (no kernel support)",
         Carrier::None => {
-            let text = "the cluster has no mesh: nodes reach each other where they are advertised\n";
+            let text = "the cluster has no mesh: nodes reach each other at their advertised addresses\n";
             return text.to_owned() + &paths(mesh, terminal);
         }
     };
     let addresses: Vec<String> = mesh.addresses.iter().map(ToString::to_string).collect();
     let mut text =
-        format!("{} has {} on {}, by {carrier}\n", mesh.node, addresses.join(" and "), mesh.interface);
+        format!("{} has {} on {}, using {carrier}\n", mesh.node, addresses.join(" and "), mesh.interface);
     if let Some(problem) = &mesh.problem {
-        let _ = writeln!(text, "{}", terminal.paint(Colour::Red, &format!("not as it should be: {problem}")));
+        let _ = writeln!(text, "{}", terminal.paint(Colour::Red, &format!("problem: {problem}")));
     }
     if mesh.peers.is_empty() {
         return text + "there is no other node yet\n";
@@ -87,7 +87,7 @@ fn paths(mesh: &Mesh, terminal: &Terminal) -> String {
         }
     }
     for [one, other] in &mesh.apart {
-        let line = format!("{one} and {other} don't reach each other; `mill doctor` says what to do");
+        let line = format!("{one} and {other} can't reach each other; run `mill doctor` for a fix");
         let _ = writeln!(text, "\n{}", terminal.paint(Colour::Red, &line));
     }
     text

@@ -92,7 +92,7 @@ fn render(plan: &Plan, terminal: &Terminal) -> String {
         _ => format!("{}{now}: {}\n", plan.project, count(changes, "change")),
     };
     if let Some(behind) = plan.behind {
-        let _ = writeln!(text, "deploy #{behind} is under way: this one would wait for it");
+        let _ = writeln!(text, "deploy #{behind} is in progress: this one would wait for it");
     }
     let width = plan.services.iter().map(|service| service.name.as_str().len()).max().unwrap_or_default();
     for service in &plan.services {

@@ -62,7 +62,7 @@ impl FromStr for PortPair {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let number = |text: &str| text.parse().map_err(|_| format!("`{text}` is no port from 1 to 65535"));
+        let number = |text: &str| text.parse().map_err(|_| format!("`{text}` isn't a port from 1 to 65535"));
         let (local, remote) = text.split_once(':').unwrap_or((text, text));
         Ok(Self { remote: number(remote)?, local: if local.is_empty() { 0 } else { number(local)? } })
     }
@@ -90,7 +90,7 @@ pub(crate) async fn run(
     }
     for (listener, port) in &listeners {
         let line = Forwarding { listen: listener.local_addr()?, name: &name, port: *port };
-        ui.line(&line, |line, _| format!("{} leads to port {port} of {name}", line.listen))?;
+        ui.line(&line, |line, _| format!("forwarding {} to port {port} of {name}", line.listen))?;
     }
     let report = |error: CliError| ui.say(&format!("a connection failed: {}", error.in_a_line()));
     tokio::select! {
@@ -127,7 +127,7 @@ async fn listen(address: IpAddr, PortPair { local, remote }: PortPair) -> Result
             io::ErrorKind::AddrNotAvailable => "`--address` takes an address of this machine".to_owned(),
             _ => format!("`:{remote}` takes any free port, and `LOCAL:{remote}` one that you choose"),
         };
-        CliError::new(Exit::Failed, format!("{address} can't be listened at")).source(&error).hint(hint)
+        CliError::new(Exit::Failed, format!("failed to listen on {address}")).source(&error).hint(hint)
     })
 }
 

@@ -50,7 +50,7 @@ pub(crate) async fn run(
     };
     crate::target_line::announce(ui, Some(&project.name))?;
     let id = project.deploying.ok_or_else(|| {
-        CliError::new(Exit::Refused, format!("no deploy of {} is under way", project.name))
+        CliError::new(Exit::Refused, format!("no deploy of {} is in progress", project.name))
             .because("canaries exist only during a deploy")
             .hint("add `update canary=1` to a service to make its next deploy wait for promotion")
     })?;

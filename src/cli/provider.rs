@@ -76,7 +76,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &ProviderArgs) -> Resu
         }
         ProviderCommand::Show(_) => ui.answer_with_hints(&api.call(GET, &(), &()).await?, render),
         ProviderCommand::Remove(_) => ui.answer_with_hints(&api.call(REMOVE, &(), &()).await?, |_, _| {
-            "the cluster has no provider from now on\n".to_owned()
+            "removed the cluster's cloud provider\n".to_owned()
         }),
     }
 }

@@ -84,7 +84,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &PsArgs)
         let gap = if tasks.is_empty() && scheduled.is_empty() { "" } else { "\n" };
         write!(ui.data, "{}{gap}", services::render(&here, &ui.data_terminal))?;
     } else if tasks.is_empty() && scheduled.is_empty() {
-        ui.say("no tasks; `mill spawn` and `mill run` begin them, `mill allocs` lists services' replicas")?;
+        ui.say("no tasks; `mill spawn` and `mill run` start them, `mill allocs` lists services' replicas")?;
     }
     if hidden > 0 {
         ui.say(&format!("{hidden} more have ended; `--all` lists them"))?;

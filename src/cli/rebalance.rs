@@ -44,7 +44,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &RebalanceArgs) -> Res
         let now = api.rebalance().await?;
         return match ui.json {
             true => ui.answer(&now, |_, _| String::new()),
-            false => ui.list(&now.next, "no replica would be better placed elsewhere", list),
+            false => ui.list(&now.next, "no replicas need to move", list),
         };
     }
     let begun = match args.stop {
@@ -54,7 +54,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &RebalanceArgs) -> Res
     if args.stop || args.detach {
         return match (ui.json, args.stop) {
             (true, _) => ui.answer(&begun, |_, _| String::new()),
-            (false, true) => ui.say("no more replicas are moved"),
+            (false, true) => ui.say("rebalancing is stopped"),
             (false, false) => ui.say("replicas are being moved"),
         };
     }
@@ -82,7 +82,7 @@ async fn follow(ui: &mut Ui<'_>, api: &Api) -> Result<(), CliError> {
             () = sleep(LOOK_EVERY.max(asked.elapsed() * 3)) => {}
             () = &mut interrupted => {
                 return Err(CliError::new(Exit::Interrupted, "replicas are still being moved")
-                    .hint("`mill rebalance --stop` ends that"));
+                    .hint("`mill rebalance --stop` stops the rebalancing"));
             }
         }
     }
@@ -99,7 +99,7 @@ fn end(ui: &mut Ui<'_>, now: &Rebalance) -> Result<(), CliError> {
         RebalanceState::Failed => {
             Err(CliError::new(Exit::Failed, format!("not all replicas could be moved: {moved}"))
                 .because(now.reason.clone().unwrap_or_default())
-                .hint("`mill rebalance` goes on with the others"))
+                .hint("`mill rebalance` continues with the others"))
         }
         _ if ui.json => ui.answer(now, |_, _| String::new()),
         _ => ui.say(&format!("the nodes are balanced: {moved}")),

@@ -37,10 +37,10 @@ pub(crate) async fn run(
     if let Some(leader) = &quorum.leader {
         return Err(CliError::new(Exit::Failed, "the cluster needs no recovery")
             .because(format!("it has a leader, {leader}"))
-            .hint("`mill remove NODE` takes a node out of it that is down for good"));
+            .hint("`mill remove NODE` removes a node that is permanently down"));
     }
     ui.say(&describe(&quorum))?;
-    ui.confirm(&format!("Let {} lead alone?", quorum.node), args.yes)?;
+    ui.confirm(&format!("Make {} the only voter?", quorum.node), args.yes)?;
     ui.answer(&api.recover().await.map_err(unanswered)?, render)
 }
 
@@ -49,27 +49,27 @@ fn describe(quorum: &Quorum) -> String {
     let (up, away) = (quorum.voters_that_are(true), quorum.voters_that_are(false));
     let up = if up.is_empty() { "none".to_owned() } else { up.join(", ") };
     let mut text = format!(
-        "The cluster can't change anything: {} of {} voters are needed, and up are {up}.\n",
+        "The cluster has no quorum: {} of {} voters are needed, and these are up: {up}.\n",
         quorum.needed(),
         quorum.voters.len()
     );
     if !away.is_empty() {
         text += &format!(
-            "Writes that only {} had are lost then. Make sure that these machines are off or can't be saved: if they run \
-             and only this one doesn't reach them, there are two clusters.\n",
+            "Writes that only {} had will be lost. Make sure that these machines are off or \
+             unrecoverable: if they are running but unreachable from this one, you will have two clusters.\n",
             away.join(", ")
         );
     }
-    text + "Containers go on meanwhile."
+    text + "Containers keep running."
 }
 
 fn render(recovered: &Recovery, _: &Terminal) -> String {
-    let mut text = format!("{} leads, and the cluster accepts changes again\n", recovered.node);
+    let mut text = format!("{} is the leader, and the cluster accepts changes again\n", recovered.node);
     if !recovered.away.is_empty() {
         let away: Vec<&str> = recovered.away.iter().map(|node| node.as_str()).collect();
         let _ = writeln!(
             text,
-            "away: {}; `mill remove NODE` for each that never comes back, `mill join` on new machines",
+            "unreachable: {}; run `mill remove NODE` for each node that won't return, and `mill join` on new machines",
             away.join(", ")
         );
     }
@@ -86,9 +86,9 @@ mod tests {
         let text = describe(&fixtures::quorum());
         assert!(
             text.starts_with(
-                "The cluster can't change anything: 2 of 3 voters are needed, and up are node-1."
+                "The cluster has no quorum: 2 of 3 voters are needed, and these are up: node-1."
             )
         );
-        assert!(text.contains("Writes that only node-2, node-3 had are lost then."), "{text}");
+        assert!(text.contains("Writes that only node-2, node-3 had will be lost."), "{text}");
     }
 }

@@ -89,11 +89,11 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &RegistryArgs) -> Resu
             api.delete_registry(&args.host).await?;
             match ui.json {
                 true => ui.answer(&serde_json::json!({}), |_, _| String::new()),
-                false => ui.say(&format!("the cluster has no credentials for {} any more", args.host)),
+                false => ui.say(&format!("removed the credentials for {}", args.host)),
             }
         }
         RegistryCommand::List(_) => {
-            ui.list(&api.registries().await?, "no credentials; `mill registry login HOST` gives some", list)
+            ui.list(&api.registries().await?, "no credentials; `mill registry login HOST` adds them", list)
         }
     }
 }
@@ -110,10 +110,10 @@ async fn login(ui: &mut Ui<'_>, api: &Api, args: &LoginArgs) -> Result<(), CliEr
     if ui.json {
         return ui.answer(&set, |_, _| String::new());
     }
-    ui.say(&format!("images of {} are asked for as `{}` from now on", set.host, set.user))?;
+    ui.say(&format!("images from {} are now pulled as `{}`", set.host, set.user))?;
     match set.expires_at {
         Some(at) => ui.say(&format!(
-            "warning: this password expires {}; `credential-helpers` in {CONFIG_FILE} has each node get its own in time",
+            "warning: this password expires {}; `credential-helpers` in {CONFIG_FILE} lets each node renew its own credentials",
             ahead(at, set.set_at)
         )),
         None => Ok(()),
@@ -122,16 +122,16 @@ async fn login(ui: &mut Ui<'_>, api: &Api, args: &LoginArgs) -> Result<(), CliEr
 
 fn ask_user(ui: &mut Ui<'_>) -> Result<String, CliError> {
     let Some(input) = &mut ui.asks else {
-        return Err(CliError::usage("there is no user")
-            .because("it would be asked for, and there is no terminal here")
-            .hint("`--user NAME` says it"));
+        return Err(CliError::usage("a user name is required")
+            .because("there is no terminal to prompt for it")
+            .hint("pass `--user NAME`"));
     };
     write!(ui.talk, "User: ")?;
     ui.talk.flush()?;
     let mut user = String::new();
     input.read_line(&mut user)?;
     match user.trim() {
-        "" => Err(CliError::new(Exit::Usage, "there is no user")
+        "" => Err(CliError::new(Exit::Usage, "a user name is required")
             .because("none was typed")
             .hint("`--user NAME`")),
         user => Ok(user.to_owned()),

@@ -25,7 +25,7 @@ pub(crate) fn connect(at: impl Into<Addresses>, token: &Token, shell: &Shell) ->
     let api = Api::remote(addresses, token.clone(), &Trust::Pinned(token.ca)).map_err(|error| {
         CliError::new(Exit::Failed, "TLS can't be set up")
             .source(&error)
-            .hint("this is a defect of Mill: please report it")
+            .hint("this is a bug in Mill: please report it")
     })?;
     if let Some(path) = contexts.filter(|path| path.exists()) {
         let token = token.clone();

@@ -37,17 +37,18 @@ impl ScaleArgs {
     /// Returns the service and the number of replicas.
     fn wanted(&self) -> Result<(&str, u32), CliError> {
         let wrong = |why: String| {
-            CliError::usage(format!("`{}` can't be scaled like this", self.name))
+            CliError::usage(format!("invalid arguments for scaling `{}`", self.name))
                 .because(why)
                 .hint("`mill scale web 3`")
         };
         let (name, replicas) = match (self.name.split_once('='), self.replicas) {
             (None, Some(replicas)) => (self.name.as_str(), replicas),
-            (Some((name, number)), None) => {
-                (name, number.parse().map_err(|_| wrong(format!("`{number}` is no number of replicas")))?)
-            }
-            (Some(_), Some(_)) => return Err(wrong("it says the number of replicas twice".into())),
-            (None, None) => return Err(wrong("it doesn't say how many replicas".into())),
+            (Some((name, number)), None) => (
+                name,
+                number.parse().map_err(|_| wrong(format!("`{number}` isn't a valid number of replicas")))?,
+            ),
+            (Some(_), Some(_)) => return Err(wrong("the number of replicas is given twice".into())),
+            (None, None) => return Err(wrong("the number of replicas is missing".into())),
         };
         match replicas > REPLICAS_MAX {
             true => Err(wrong(format!("a service has at most {REPLICAS_MAX} replicas"))),

@@ -61,7 +61,7 @@ impl SecretSource<'_> {
         let mut bytes = vec![];
         from.take(BYTES_MAX + 1).read_to_end(&mut bytes).map_err(|error| self.unreadable(name, &error))?;
         let refused = |why: String, hint: &str| {
-            CliError::usage(format!("{name} holds no {}", self.what)).because(why).hint(hint)
+            CliError::usage(format!("{name} doesn't contain a valid {}", self.what)).because(why).hint(hint)
         };
         if bytes.len() as u64 > BYTES_MAX {
             return Err(refused(

@@ -118,7 +118,7 @@ fn networks(list: &str) -> Result<Vec<IpNet>, String> {
         format!("{TRUSTED_PROXIES} takes addresses and networks, such as `10.0.1.0/24,10.0.2.7`, or `none`");
     let network = |word: &str| {
         let read = word.parse::<IpNet>().or_else(|_| word.parse::<IpAddr>().map(IpNet::from));
-        read.map(|network| network.trunc()).map_err(|_| format!("`{word}` is no address: {takes}"))
+        read.map(|network| network.trunc()).map_err(|_| format!("`{word}` isn't a valid address: {takes}"))
     };
     let words = list.split(|it: char| it == ',' || it == '\u{feff}' || it.is_whitespace());
     let all = words.filter(|word| !word.is_empty()).map(network).collect::<Result<Vec<_>, _>>()?;
@@ -246,7 +246,7 @@ mod tests {
             ("placement", "placement is spread or pack, for example `placement=spread`"),
             ("builder=of", "builder is on, off, or an image"),
             ("rebalance=maybe", "rebalance is on or off"),
-            ("trusted-proxies=10.0.0.0/8,lb.internal", "`lb.internal` is no address"),
+            ("trusted-proxies=10.0.0.0/8,lb.internal", "`lb.internal` isn't a valid address"),
             ("trusted-proxies=", "or `none`"),
             ("node-timeout=10", "such as `10s`"),
             ("node-timeout=500ms", "whole seconds"),

@@ -77,7 +77,7 @@ fn per_million(text: &str) -> Result<u32, String> {
         let is_exact = fraction.len() <= 4 && !number.is_empty();
         format!("{whole}{fraction:0<4}").parse().ok().filter(|it| is_exact && *it <= 1_000_000)
     };
-    read().ok_or_else(|| "write a share from `0.0001%` to `100%`".to_owned())
+    read().ok_or_else(|| "expected a percentage from `0.0001%` to `100%`".to_owned())
 }
 
 pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &ShipArgs) -> Result<(), CliError> {
@@ -85,12 +85,12 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &ShipArgs) -> Result<(
         ShipCommand::Set(args) => {
             let set = api.call(SET, &(), &request(ui, args)?).await?;
             ui.answer_with_hints(&set, |set, _| {
-                format!("{}\n`mill ship show` says how it goes\n", headline(set))
+                format!("{}\n`mill ship show` shows the delivery status\n", headline(set))
             })
         }
         ShipCommand::Show(_) => ui.answer_with_hints(&api.call(GET, &(), &()).await?, show),
         ShipCommand::Remove(_) => ui.answer_with_hints(&api.call(REMOVE, &(), &()).await?, |_, _| {
-            "nothing is shipped any more\n".to_owned()
+            "stopped shipping logs and traces\n".to_owned()
         }),
     }
 }

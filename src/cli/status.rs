@@ -46,8 +46,9 @@ fn render(status: &Status, terminal: &Terminal) -> String {
         let (project, id) = (&deploy.project, deploy.id);
         let since = age(deploy.started_at, terminal.now);
         let state = deploy.state.as_str();
-        let line =
-            format!("deploy {project} #{id} {state}, begun {since}; `mill deploy --attach {id}` follows it");
+        let line = format!(
+            "deploy {project} #{id} {state}, started {since}; `mill deploy --attach {id}` follows it"
+        );
         let _ = writeln!(text, "{}", terminal.paint(Colour::Cyan, &line));
     }
     let narrow =

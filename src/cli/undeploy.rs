@@ -44,7 +44,7 @@ pub(crate) async fn run(
     crate::target_line::announce(ui, Some(&project.name))?;
     let all = usize::try_from(project.services.saturating_add(project.tasks)).unwrap_or(usize::MAX);
     let what = count(all, "service");
-    ui.confirm(&format!("Stop and forget project {} with its {what}?", project.name), args.yes)?;
+    ui.confirm(&format!("Stop and remove project {} with its {what}?", project.name), args.yes)?;
     let deploy = api.undeploy(&project.name).await?;
     follow::begun(ui, api, &deploy, args.detach).await
 }

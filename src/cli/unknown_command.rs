@@ -98,7 +98,7 @@ const CALLED: [(&str, &str); 53] = [
     ("agent", "mill daemon"),
 ];
 
-const UNUSED: &str = "containers, images and logs that nothing uses any more are removed by themselves";
+const UNUSED: &str = "unused containers, images and logs are removed automatically";
 const FETCHED: &str = "nodes fetch the images that they run, and remove them when nothing uses them any more";
 const MADE: &str = "`mill up` builds the images of a Compose file, and `mill image push` sends others";
 
@@ -118,30 +118,34 @@ const NEEDLESS: [(&str, &str); 8] = [
 pub(crate) fn untaken(command: &str, typed: &str) -> Option<(&'static str, String)> {
     let (why, todo) = match (command, typed) {
         ("deploy" | "plan", file) if !file.starts_with('-') => {
-            ("a config file is named by an option", format!("`mill {command} -f {file}`"))
+            ("the config file is passed as an option", format!("`mill {command} -f {file}`"))
         }
         ("spawn", "-i" | "-t" | "--interactive" | "--tty") => {
-            ("it gives a task no terminal", "`mill run -it PROJECT/TASK` does".into())
+            ("`mill spawn` doesn't allocate a terminal", "use `mill run -it PROJECT/TASK`".into())
         }
-        ("run" | "spawn", "--rm") => {
-            ("its container is removed by itself, and its output kept for a day", "leave it out".into())
-        }
-        ("run" | "spawn", "-v" | "--volume" | "--mount") => {
-            ("volumes are a config file's", "`mill compose run -v` mounts one for a Compose service".into())
-        }
+        ("run" | "spawn", "--rm") => (
+            "the container is removed automatically, and its output is kept for a day",
+            "leave it out".into(),
+        ),
+        ("run" | "spawn", "-v" | "--volume" | "--mount") => (
+            "volumes are declared in a config file",
+            "`mill compose run -v` mounts one for a Compose service".into(),
+        ),
         ("compose", "--service-ports" | "--publish" | "-P") => (
             "a one-off task publishes no ports",
             "`mill port-forward TASK PORT` reaches one from this machine".into(),
         ),
         ("kill", signal) if signal.trim_start_matches('-').parse::<u8>().is_ok() => (
-            "a signal is named by an option",
+            "the signal is passed as an option",
             format!("`mill kill --signal {} TASK`", signal.trim_start_matches('-')),
         ),
         ("registry", "-p" | "--password") => (
-            "any user of the machine can read the arguments of its programs",
-            "leave it out, and it is asked for; `--password-stdin` takes it from a pipe".into(),
+            "other local users can see command-line arguments",
+            "omit the password to be prompted, or pipe it to `--password-stdin`".into(),
         ),
-        ("scale", "--replicas") => ("the number stands behind the name", "`mill scale SERVICE N`".into()),
+        ("scale", "--replicas") => {
+            ("the number of replicas follows the service name", "`mill scale SERVICE N`".into())
+        }
         _ => return None,
     };
     Some((why, todo))

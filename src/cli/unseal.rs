@@ -70,7 +70,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &UnsealArgs) -> Result
     if status.sealed {
         return Err(CliError::new(Exit::Failed, format!("{} is still sealed", status.node))
             .because(format!("it holds {}", progress(&status)))
-            .hint("give more by `mill unseal` at the same node; it forgets them if its daemon restarts"));
+            .hint("enter more shares with `mill unseal` on the same node; it discards them if its daemon restarts"));
     }
     ui.answer(&status, |status, _| format!("{} is unsealed\n", status.node))
 }
@@ -87,7 +87,7 @@ pub(super) fn shares(shares: &[String]) -> String {
 /// Asks for shares until there are enough, or the line is empty.
 async fn ask(ui: &mut Ui<'_>, api: &Api, mut status: SealStatus) -> Result<SealStatus, CliError> {
     while status.sealed {
-        ui.say(&format!("{} holds {}; an empty line ends", status.node, progress(&status)))?;
+        ui.say(&format!("{} holds {}; enter an empty line to stop", status.node, progress(&status)))?;
         let line = hidden::ask(ui, "Share: ")?;
         if line.expose().trim_ascii().is_empty() {
             break;

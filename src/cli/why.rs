@@ -45,7 +45,7 @@ pub(super) fn render(why: &Why, terminal: &Terminal) -> String {
         WorkloadKind::Task => format!("{}: {state}\n", service.workload),
     };
     if why.reasons.is_empty() {
-        text.push_str("it is as wanted\n");
+        text.push_str("no problems found\n");
     }
     for reason in &why.reasons {
         text.push('\n');
@@ -93,7 +93,7 @@ fn write_refused(text: &mut String, calls: &RefusedCalls, terminal: &Terminal) {
     let _ = writeln!(text, "{} (last {})", terminal.paint(Colour::Red, &what), age(calls.last, terminal.now));
     if let Some((from, to)) = calls.from.as_ref().zip(calls.to.as_ref()) {
         let hint = format!(
-            "`allow from=\"{from}\"` in the config of {to} lets it in; name there all others that connect, too"
+            "`allow from=\"{from}\"` in the config of {to} allows the connection; list all other clients there too"
         );
         let _ = writeln!(text, "  {} {hint}", terminal.paint(Colour::Cyan, "hint:"));
     }
@@ -109,6 +109,6 @@ mod tests {
         golden::check("why", &render(&fixtures::why(), &fixtures::terminal()));
         let mut well = fixtures::why();
         well.reasons.clear();
-        assert!(render(&well, &fixtures::terminal()).contains("it is as wanted"));
+        assert!(render(&well, &fixtures::terminal()).contains("no problems found"));
     }
 }

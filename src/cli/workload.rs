@@ -215,7 +215,7 @@ fn choose(
         (None, None) => only(&projects),
     };
     let listed = match names.as_slice() {
-        [] => "there is none yet: `mill deploy -f FILE` makes one".to_owned(),
+        [] => "no projects exist yet: `mill deploy -f FILE` creates one".to_owned(),
         _ => format!("there are: {}", names.iter().map(ProjectName::as_str).collect::<Vec<_>>().join(", ")),
     };
     let Some(wanted) = wanted else {
@@ -296,7 +296,7 @@ mod tests {
             (&["shop", "blog"][..], None, None, "there are: shop, blog"),
             (&["blog"], None, Some(&here), "there are: blog"),
             (&["blog"], Some("blgo"), None, "did you mean `blog`?"),
-            (&[], None, None, "there is none yet"),
+            (&[], None, None, "no projects exist yet"),
         ] {
             let error = choose(projects(names), name, here).unwrap_err();
             assert!(error.hint.as_ref().unwrap().contains(hint), "{error:?}");

@@ -171,8 +171,10 @@ fn report_changes(
             .hint(format!("to store it as it is written, put it in single quotes: `{name}='…'`"))
     };
     if has_unset {
-        report
-            .error(problem("would lose a part", "a `$` in it begins the name of a variable that isn't set"));
+        report.error(problem(
+            "would be partly lost",
+            "a `$` in it begins the name of a variable that isn't set",
+        ));
     } else if !template.is_literal && template.text != value {
         report.warning(problem("is expanded", "`$NAME` stands for a variable, and `$$` for `$`"));
     }

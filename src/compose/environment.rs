@@ -169,7 +169,9 @@ impl Reader<'_> {
                 let problem = RawDiagnostic::new(Code::UnknownField, node.key, message)
                     .because("it would have no effect");
                 self.report.error(
-                    problem.hint(format!("it has {}", listed(&KEYS))).maybe_hint(did_you_mean(key, KEYS)),
+                    problem
+                        .hint(format!("expected one of: {}", listed(&KEYS)))
+                        .maybe_hint(did_you_mean(key, KEYS)),
                 );
             }
             let (_, project) = self.project_of(name, definition)?;
@@ -194,7 +196,7 @@ impl Reader<'_> {
     /// Returns an environment's project as Compose spells it, and in Mill.
     fn project_of(&mut self, name: &str, definition: &Node) -> Result<(String, ProjectName), FatalError> {
         if let Err(error) = check_label(name) {
-            let message = format!("{} can't be the name of an environment", quote(name));
+            let message = format!("{} isn't a valid environment name", quote(name));
             let problem =
                 RawDiagnostic::new(Code::BadValue, definition.key, message).because(error.to_string());
             return Err(self.report.abort(problem.hint("write a name such as `staging` or `pr-42`")));
@@ -346,7 +348,7 @@ impl Reader<'_> {
     fn substitute(&mut self, node: &Node, key: &str) -> Result<Scalar, FatalError> {
         if node.scalar().is_none() {
             let message = format!("{} takes a single value, not {}", quote(key), node.kind());
-            return Err(self.refuse(node, &message, "write `\"\"` for an empty text"));
+            return Err(self.refuse(node, &message, "write `\"\"` for an empty string"));
         }
         let Head { variables, notes, .. } = &mut *self.head;
         let lookup = |name: &str| variables.get(name).cloned();

@@ -361,7 +361,7 @@ impl<'a> Loader<'a> {
             let problem = RawDiagnostic::new(Code::UndefinedName, extends.span, message);
             return Err(self
                 .report
-                .abort(problem.hint("`file` names the file that has it").maybe_hint(similar)));
+                .abort(problem.hint("if the service is in another file, set `file`").maybe_hint(similar)));
         };
         self.report.spend(base.measure().0, extends.span)?;
         let mut base = Node { tag: service.tag, ..service.with(base.value.clone()) };
@@ -394,7 +394,7 @@ impl<'a> Loader<'a> {
     fn enter(&mut self, step: (PathBuf, String), span: Span) -> Result<(), FatalError> {
         let message = match &step {
             _ if self.trail.len() >= COMPOSE_DEPTH_MAX => {
-                format!("more than {COMPOSE_DEPTH_MAX} files or services build on each other")
+                format!("more than {COMPOSE_DEPTH_MAX} files or services include or extend each other")
             }
             _ if !self.trail.contains(&step) => {
                 self.trail.push(step);

@@ -88,7 +88,7 @@ impl Normalizer<'_> {
             _ => return Some(node),
         };
         if read.is_none() {
-            let message = format!("{} can't be the value of `{}`", quote(text), last_key(path));
+            let message = format!("invalid value {} for `{}`", quote(text), last_key(path));
             self.report
                 .error(RawDiagnostic::new(Code::BadValue, node.span, message).hint(format!("write {takes}")));
         }
@@ -195,7 +195,7 @@ impl Normalizer<'_> {
                 vec![node.with(Value::Map(keys.iter().map(value).collect()))]
             }
             (Short::Form(expand), Value::Scalar(_)) => expand(&node).unwrap_or_else(|form| {
-                let message = format!("{} can't be an item of `{}`", quote(node.text()), last_key(path));
+                let message = format!("invalid item {} in `{}`", quote(node.text()), last_key(path));
                 self.report.error(RawDiagnostic::new(Code::BadValue, node.span, message).hint(form));
                 vec![]
             }),

@@ -135,10 +135,8 @@ impl Report {
             self.bytes_left = left;
             return Ok(());
         }
-        let reason = format!(
-            "with its aliases and variables written out it takes more than {} MiB",
-            COMPOSE_BYTES_MAX >> 20
-        );
+        let reason =
+            format!("with aliases and variables expanded, it exceeds {} MiB", COMPOSE_BYTES_MAX >> 20);
         let problem = RawDiagnostic::new(Code::TooLarge, span, "the project is too large");
         Err(self.abort(problem.because(reason).hint("look for aliases or variables that repeat each other")))
     }

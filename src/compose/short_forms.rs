@@ -30,7 +30,7 @@ pub(crate) fn port(node: &Node) -> Result<Vec<Node>, &'static str> {
     }
     let published: Vec<String> = match outer {
         Some(outer) if outer.len() == targets.len() => outer.map(|number| number.to_string()).collect(),
-        Some(_) if targets.len() > 1 => return Err("both ranges have the same number of ports"),
+        Some(_) if targets.len() > 1 => return Err("both ranges must have the same number of ports"),
         _ => vec![published.to_owned(); targets.len()],
     };
     let protocol = protocol.to_lowercase();
@@ -100,7 +100,7 @@ pub(crate) fn device(node: &Node) -> Result<Vec<Node>, &'static str> {
 pub(crate) fn gpus(node: &Node) -> Result<Vec<Node>, &'static str> {
     (node.text() == "all")
         .then(|| vec![node.with_fields(&[("count", "all")])])
-        .ok_or("it is `all`, or a list")
+        .ok_or("expected `all` or a list")
 }
 
 /// Splits a volume at its colons, except that of a drive on Windows: `C:\data:/data`.

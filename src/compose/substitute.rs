@@ -86,7 +86,7 @@ impl Substitution<'_> {
 
         match (sign, value) {
             _ if name.is_empty() || rule == ":" || depth >= COMPOSE_DEPTH_MAX => {
-                self.refuse("`${…}` names no variable", span);
+                self.refuse("`${…}` has no valid variable name", span);
             }
             (None | Some('-' | '?'), Some(value)) => result.push(&value, Some(name)),
             (Some('-'), None) | (Some('+'), Some(_)) => self.append(argument, below, result)?,
@@ -108,7 +108,7 @@ impl Substitution<'_> {
                 // In its place the name causes no further complaints.
                 result.push(name, None);
             }
-            _ => self.refuse("`${…}` has more than a name and a default", span),
+            _ => self.refuse("`${…}` uses unsupported syntax", span),
         }
         Ok(())
     }

@@ -77,7 +77,9 @@ impl Builder<'_> {
         for other in merged {
             let (Some(map), Value::Map(other)) = (node.map_mut(), other.value) else {
                 let problem = RawDiagnostic::new(Code::BadYaml, other.span, "`<<` takes a mapping");
-                return Err(self.report.abort(problem.hint("give it the alias of a map, or a list of such")));
+                return Err(self
+                    .report
+                    .abort(problem.hint("use an alias of a mapping, or a list of such aliases")));
             };
             // Its own keys win, then those of earlier maps (yaml.org/type/merge.html).
             for (key, value) in other {

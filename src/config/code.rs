@@ -149,7 +149,7 @@ codes! {
     /// Not an NFS export.
     BadExport "bad-export" "an NFS volume is named by its server and the directory that the server exports"
     /// Not the name of a secret.
-    BadSecretName "bad-secret-name" "a secret's name has letters, digits, `.`, `_` and `-`, and at most 128 of them"
+    BadSecretName "bad-secret-name" "a secret name has at most 128 letters, digits, `.`, `_` and `-`"
     /// Not permission bits.
     BadMode "bad-mode" "a mode is three or four octal digits that allow reading, as `chmod` takes them"
     /// Not a cron expression.

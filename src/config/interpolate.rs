@@ -188,7 +188,7 @@ impl BadReference {
             }
             ReferenceError::SecretName => {
                 let most = limits::SECRET_NAME_LENGTH_MAX;
-                format!("a secret's name has letters, digits, `.`, `_` and `-`, begins with none of `.-`, and has at most {most} of them")
+                format!("a secret name has at most {most} letters, digits, `.`, `_` and `-`, and can't start with `.` or `-`")
             }
             ReferenceError::Name(why) => why.to_string(),
             ReferenceError::ServiceField => {

@@ -210,7 +210,7 @@ impl ValidConfig {
                 self.draft.workloads.iter().filter(|it| it.name.as_ref().is_ok_and(|its| its.value == *name))
             {
                 let first = workload.container.lists.get("mount").and_then(|mounts| mounts.first());
-                let message = format!("no node can give {} `{name}` its mounts", workload.what());
+                let message = format!("no node can provide the mounts of {} `{name}`", workload.what());
                 let finding =
                     RawDiagnostic::new(Code::ClosedMount, first.map_or(workload.span, |it| it.span), message);
                 out.error(finding.maybe_hint(hint.map(str::to_owned)));
@@ -285,7 +285,7 @@ impl ValidConfig {
         self.look(|out| {
             for (name, health) in self.image_health() {
                 let Some(reason) = why.get(name) else { continue };
-                let message = format!("the image of service `{name}` gives no health check");
+                let message = format!("the image of service `{name}` has no usable health check");
                 out.error(
                     RawDiagnostic::new(Code::NoHealthCheck, health.span, message).because(reason.clone()),
                 );

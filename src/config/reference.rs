@@ -377,7 +377,7 @@ const STOP: &[Field] = &[
 const UPDATE: &[Field] = &[
     field("parallel", COUNT, "Number of replicas to replace at a time.", "parallel=1").default("1"),
     field("order", "\"start-first\" or \"stop-first\"", "Start the new replica first, or stop the old replica first.", "order=\"stop-first\"")
-        .default("start-first; stop-first with a persistent volume or a `device`"),
+        .default("start-first; stop-first with a persistent volume, a writable bind mount or a `device`, or in host mode"),
     field("deadline", DURATION, "Time after which an unfinished update of the service fails.", "deadline=\"10m\"")
         .default("10m"),
     field("monitor", DURATION, "Time after an update in which a crash of a new replica rolls the deploy back.", "monitor=\"30s\"")

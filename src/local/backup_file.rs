@@ -27,9 +27,9 @@ pub enum BackupFileError {
     #[error("failed to {doing} {}", path.display())]
     Io { doing: &'static str, path: PathBuf, source: io::Error },
     /// It is some other file.
-    #[error("{} is no backup", path.display())]
+    #[error("{} isn't a backup file", path.display())]
     NoBackup { path: PathBuf },
-    #[error("another passphrase opens {}", path.display())]
+    #[error("wrong passphrase for {}", path.display())]
     Passphrase { path: PathBuf },
     /// A part of it is missing or has changed.
     #[error("{} is damaged", path.display())]

@@ -21,7 +21,7 @@ pub(crate) async fn clean(ui: &mut Ui<'_>, args: &CleanArgs) -> Result<(), CliEr
     let place = place(args)?;
     if !mill_drivers::host::is_root() {
         return Err(CliError::new(Exit::Failed, "nothing was removed")
-            .because("containers, mounts and cgroups are root's")
+            .because("removing containers, mounts and cgroups requires root")
             .hint("try again with sudo"));
     }
     let (of_dev, looked) = (Path::new(DEV_DATA_DIR), place.data.clone());
@@ -75,7 +75,7 @@ fn place_of(args: &CleanArgs, config: NodeConfig, exists: &dyn Fn(&Path) -> bool
 
 async fn run(ui: &mut Ui<'_>, mut sweep: impl CleanUp, args: &CleanArgs) -> Result<(), CliError> {
     let done = look_and_remove(ui, &mut sweep, args).await;
-    let closed = sweep.close().await.map_err(|error| failed("not everything was put back in order", &error));
+    let closed = sweep.close().await.map_err(|error| failed("failed to finish the cleanup", &error));
     done.and(closed)
 }
 
@@ -85,23 +85,25 @@ async fn look_and_remove(
     sweep: &mut impl CleanUp,
     args: &CleanArgs,
 ) -> Result<(), CliError> {
-    let not_found = |error| failed("what Mill left can't be found", &error);
+    let not_found = |error| failed("failed to list Mill's leftover resources", &error);
     let owners = sweep.claim().await.map_err(not_found)?;
     if !owners.is_empty() {
         let mut error = CliError::new(Exit::Refused, "nothing was removed");
         for owner in &owners {
-            error = error.because(format!("{owner} is alive, and what is here is its own"));
+            error = error.because(format!("{owner} is still running and owns these resources"));
         }
         let end = how_to_end(&owners, &service_of);
-        return Err(error.hint(format!("`mill undeploy` stops what runs; `{end}` ends them; then clean")));
+        return Err(error.hint(format!(
+            "stop the projects with `mill undeploy` and the processes with `{end}`, then try again"
+        )));
     }
     let found = sweep.find().await.map_err(not_found)?;
     ui.answer(&found, |found, terminal| render(&found.left, terminal))?;
     for left in &found.foreign {
-        ui.say(&format!("not Mill's, and stays: {left}"))?;
+        ui.say(&format!("kept, because Mill doesn't own it: {left}"))?;
     }
     if found.left.is_empty() {
-        return ui.say("nothing is left here");
+        return ui.say("nothing to remove");
     }
     ui.confirm(&format!("Remove {}?", count(found.left.len(), "thing")), args.yes)?;
     remove(ui, sweep, &found).await
@@ -135,7 +137,7 @@ async fn remove(ui: &mut Ui<'_>, sweep: &mut impl CleanUp, found: &Leftovers) ->
         0 => ui.say(&format!("removed {}", count(found.left.len(), "thing"))),
         stuck => {
             ui.say(&format!("removed {}", count(found.left.len() - stuck, "thing")))?;
-            Err(error.hint("put that right and run it again: what was removed stays removed"))
+            Err(error.hint("fix the errors above, and run the command again to remove the rest"))
         }
     }
 }
@@ -143,15 +145,15 @@ async fn remove(ui: &mut Ui<'_>, sweep: &mut impl CleanUp, found: &Leftovers) ->
 fn failed(message: &str, why: &SweepError) -> CliError {
     let hint = match why {
         SweepError::Containerd { .. } => {
-            "`systemctl start containerd`, or `--containerd PATH` for another; what it holds can't be removed without it"
+            "run `systemctl start containerd`, or pass `--containerd PATH`; containerd must be running to remove its resources"
         }
         SweepError::Own { source: OwnError::Foreign { .. } } => {
-            "clean that home first: `mill clean --own-containerd --data-dir DIR` with its directory"
+            "clean the other data directory first: `mill clean --own-containerd --data-dir DIR`"
         }
         SweepError::Own { .. } => {
-            "`--own-containerd` removes it with all that it keeps, without looking into it"
+            "`--own-containerd` removes Mill's containerd and all its data without querying it"
         }
-        _ => "`mill doctor` looks for the cause",
+        _ => "run `mill doctor` to find the cause",
     };
     CliError::new(Exit::Failed, message).because(error_chain(why)).hint(hint)
 }
@@ -220,7 +222,7 @@ mod tests {
         assert!(machine.left().is_empty());
         let (again, screen) = clean(&machine, false).await;
         again.unwrap();
-        assert!(screen.talk.contains("nothing is left"));
+        assert!(screen.talk.contains("nothing to remove"));
     }
 
     #[tokio::test]
@@ -229,7 +231,10 @@ mod tests {
         machine.occupy(RunningInstance { pid: Some(77), what: "`mill plane`".to_owned(), data: None });
         let error = clean(&machine, true).await.0.unwrap_err();
         assert_eq!(error.exit, Exit::Refused);
-        assert!(error.because[0].reason.starts_with("`mill plane` (process 77) is alive"), "{error:?}");
+        assert!(
+            error.because[0].reason.starts_with("`mill plane` (process 77) is still running"),
+            "{error:?}"
+        );
         assert!(error.hint.unwrap().contains("`kill 77`"));
         assert_eq!(machine.left().len(), 3);
     }

@@ -4,7 +4,7 @@ use mill_cli::{CliError, Exit, NodeCommand};
 
 pub(crate) fn run(_: &NodeCommand) -> Result<Exit, CliError> {
     Err(CliError::usage("this command runs only on Linux")
-        .because("it works on the machine of a node, and here Mill is only a client")
+        .because("it must run on a node, and on this system Mill is only a client")
         .hint("run it on a Linux server or virtual machine, and connect with `mill login https://HOST:4400`"))
 }
 

@@ -55,7 +55,7 @@ async fn sign(
     }
     let silent: Vec<&str> = silent.iter().map(ActorPath::as_str).collect();
     let silent = silent.join(", ");
-    tracing::error!(actors = silent, "no answer, so no sign of life for the service manager");
+    tracing::error!(actors = silent, "actors aren't responding; skipping the watchdog notification");
     Some(format!("no answer from {silent}"))
 }
 

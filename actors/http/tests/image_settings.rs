@@ -70,7 +70,7 @@ async fn image_without_a_health_check_is_refused_where_it_is_to_be_used() {
         panic!("refused")
     };
     assert_eq!((error.code, error.complaints.len()), (Code::BadConfig, 1));
-    assert_eq!(error.complaints[0].message, "the image of service `web` gives no health check");
+    assert_eq!(error.complaints[0].message, "the image of service `web` has no usable health check");
     assert_eq!(error.complaints[0].reason, "it has no `HEALTHCHECK`");
 }
 

@@ -41,7 +41,7 @@ pub(super) fn finds_and_acts(folder: &Path, mill: &Mill) -> Result<(), Failed> {
     screen.press("j a")?;
     picture("actors", &screen.shows(&["actors of node-2", "r restart"])?)?;
     screen.press("/ runtime-probe Enter r y")?;
-    screen.shows(&["daemon/runtime-probe is started again"])?;
+    screen.shows(&["restarted daemon/runtime-probe"])?;
 
     screen.press("q")?;
     let after = screen.shows(&["ended with 0"])?;

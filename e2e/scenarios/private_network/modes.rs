@@ -78,7 +78,7 @@ fn ports_are_forwarded_from_inside(cluster: &Cluster) -> Result<(), Failed> {
         let ports = format!("13000:{port}");
         let forward =
             cluster.first().mill.begin(&["port-forward", service, &ports, "--address", &here.to_string()])?;
-        forward.says("leads to port")?;
+        forward.says("forwarding ")?;
         let answer = http::get(SocketAddr::new(here, 13000), SOME_FILE)?;
         expect(answer.status == 200, &format!("{service} answers"), &answer)?;
         forward.interrupt()?;

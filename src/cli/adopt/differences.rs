@@ -38,10 +38,10 @@ pub(super) fn find(docker: &RunningProject, model: &Model, spec: &ProjectSpec) -
         let definition = file.get("services").and_then(|all| all.get(key)).unwrap_or(&Value::Null);
         let changed = changed_variables(docker, container, definition);
         if !changed.is_empty() {
-            found.push(format!("{key} runs with other values of {}", changed.join(", ")));
+            found.push(format!("{key} runs with different values of {}", changed.join(", ")));
         }
         if has_other_command(container, definition) {
-            found.push(format!("{key} runs with another `command`"));
+            found.push(format!("{key} runs with a different `command`"));
         }
         found.extend(spec.service(&service.name).into_iter().flat_map(|spec| new_ports(docker, key, spec)));
     }

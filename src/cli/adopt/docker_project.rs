@@ -82,11 +82,11 @@ impl ProjectSource {
         };
         let running = || containers.iter().filter(|it| runs(it));
         let newest = running().max_by_key(|it| &it.created).ok_or_else(|| {
-            refused("Docker runs no container of it on this node")
+            refused("the project has no running Docker containers on this node")
                 .hint("start it with `docker compose up -d`; `docker compose ls` lists the running projects")
         })?;
         if containers.iter().any(|it| it.label("project") != newest.label("project")) {
-            return Err(refused("Docker has two projects whose names are the same in Mill")
+            return Err(refused("two Docker projects map to the same name in Mill")
                 .hint("remove the containers of the other one"));
         }
         let directory = PathBuf::from(newest.label("project.working_dir").unwrap_or_default());

@@ -28,7 +28,7 @@ pub(super) async fn take(ui: &mut Ui<'_>, api: &Api, plan: &mut AdoptionPlan) ->
     deployment.request.images.clear();
     for service in services.into_iter().filter(|service| service.is_selected) {
         let Some(container) = docker.containers_of(&service.key).next() else { continue };
-        ui.say(&format!("taking the image of {}", service.name))?;
+        ui.say(&format!("adopting the image of {}", service.name))?;
         let pinned = docker.images.get(&container.image).and_then(|image| in_registry(&service.image, image));
         let has_origin = pinned.is_some() || service.is_built;
         let tag = if has_origin { None } else { service.image.parse().ok().as_ref().and_then(adopted_tag) };

@@ -82,7 +82,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &AdoptAr
     let project = project.ok_or_else(|| {
         CliError::usage("which project?")
             .because("there is no Compose file here")
-            .hint("name one of those that `docker compose ls` shows")
+            .hint("specify a project from `docker compose ls`")
     })?;
     crate::target_line::announce(ui, Some(&project))?;
 
@@ -175,7 +175,7 @@ fn lock(project: &ProjectName) -> Result<File, CliError> {
         Ok(()) => Ok(file),
         Err(TryLockError::WouldBlock) => {
             Err(CliError::new(Exit::Refused, format!("{project} is being adopted by another command"))
-                .hint("wait until that has ended"))
+                .hint("wait for that command to finish"))
         }
         Err(TryLockError::Error(error)) => Err(failed(error)),
     }

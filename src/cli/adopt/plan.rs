@@ -61,7 +61,8 @@ impl AdoptionPlan {
     ) -> Result<Self, CliError> {
         let mut deployment = docker.files.read(invocation, socket).await?;
         let name = deployment.spec.name.clone();
-        let refused = || CliError::new(Exit::Refused, format!("{name} can't be adopted as it runs now"));
+        let refused =
+            || CliError::new(Exit::Refused, format!("{name} can't be adopted in its current state"));
         let project = deployment.compose.as_mut().ok_or_else(refused)?;
         let storage = StoragePlan::make(&docker, project, &deployment.spec);
 

@@ -70,7 +70,7 @@ pub(super) async fn resume(
 ) -> Result<(), CliError> {
     let project = &journal.project;
     check_stopped(journal).await.map_err(|error| error.hint(format!(
-"both may have new data. Run `mill secret delete {project}/{SECRET}`; then either stop Docker's containers and run `mill up`, or run `mill down -p {project} -v` and adopt again")))?;
+"both copies may have new data. Run `mill secret delete {project}/{SECRET}`; then either stop Docker's containers and run `mill up`, or run `mill down -p {project} -v` and adopt again")))?;
     // A deployer can write the journal, so the files that root deploys are those that Docker names.
     let source = ProjectSource::of(project, &containers(project).await?, |it| {
         journal.containers().any(|saved| saved.was_running && saved.id == it.id)
@@ -150,7 +150,7 @@ async fn deploy_unpublished(
     let rest = Some(patience.saturating_sub(begun.elapsed()));
     readiness::wait(ui, api, &services, Patience { timeout: rest, fails_if_unhealthy: true }).await?;
     followed.ok_or_else(|| {
-        CliError::new(Exit::Failed, format!("the deploy didn't end within {}", duration(patience)))
+        CliError::new(Exit::Failed, format!("the deploy didn't finish within {}", duration(patience)))
     })
 }
 
@@ -287,7 +287,7 @@ async fn give_up(ui: &mut Ui<'_>, api: &Api, journal: &Journal, error: CliError)
     match undone {
         Ok(()) => error.hint(format!("Docker runs it as before; to try again, run `mill adopt {project}`")),
         Err(cause) => {
-            error.because(format!("the return to Docker failed: {}", cause.in_a_line())).hint(format!(
+            error.because(format!("the rollback to Docker failed: {}", cause.in_a_line())).hint(format!(
                 "run `mill adopt {project}` again; or, once Mill's containers have stopped, `{}`",
                 journal.docker_commands().join("; ")
             ))

@@ -85,9 +85,9 @@ fn named_anonymous_and_idle_volumes_are_copied() {
 #[test]
 fn files_that_differ_from_the_container_are_an_obstacle() {
     for (old, new, expected) in [
-        ("PASSWORD: tulip", "PASSWORD: '${UNSET:-}'", "other values of PASSWORD"),
-        ("PASSWORD: tulip", "", "other values of PASSWORD"),
-        ("--password tulip", "--password ${UNSET:-}", "another `command`"),
+        ("PASSWORD: tulip", "PASSWORD: '${UNSET:-}'", "different values of PASSWORD"),
+        ("PASSWORD: tulip", "", "different values of PASSWORD"),
+        ("--password tulip", "--password ${UNSET:-}", "a different `command`"),
         ("127.0.0.1:", "", "publish port 5432"),
         ("'db_data:/data', ", "", "mounts shop_db_data at /data"),
         ("/srv/dumps", "/root/dumps", "mounts /srv/dumps at /dumps"),

@@ -26,7 +26,7 @@ pub(crate) async fn confirm(
         )
         .because("Mill's copy of the data may be incomplete or outdated")
         .hint(format!(
-            "run `mill adopt {project}`; to give that up, run `mill secret delete {project}/{SECRET}`"
+            "run `mill adopt {project}`; to abandon the adoption, run `mill secret delete {project}/{SECRET}`"
         )));
     }
     let twins = warn(ui, api, deployment).await?;

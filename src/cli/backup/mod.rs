@@ -150,9 +150,10 @@ async fn write(
     keep: Option<u16>,
 ) -> Result<BackupFile, CliError> {
     let backup = api.backup().await.map_err(unanswered)?;
-    let content = SecretBox::new(serde_json::to_vec(&backup).map_err(|error| {
-        CliError::new(Exit::Failed, "the backup can't be put into a file").source(&error)
-    })?);
+    let content = SecretBox::new(
+        serde_json::to_vec(&backup)
+            .map_err(|error| CliError::new(Exit::Failed, "failed to serialise the backup").source(&error))?,
+    );
     let file =
         if place.is_dir() { place.join(name_at(&backup.cluster, backup.made_at)) } else { place.to_owned() };
     backup_file::write(&file, passphrase, content.expose()).map_err(|error| unwritten(&error))?;
@@ -207,7 +208,7 @@ fn unopened(error: &BackupFileError) -> CliError {
 
 fn decode(content: &SecretBox<Vec<u8>>) -> Result<Backup, CliError> {
     serde_json::from_slice(content.expose()).map_err(|error| {
-        CliError::new(Exit::Failed, "the backup can't be understood")
+        CliError::new(Exit::Failed, "failed to parse the backup")
             .because(format!("line {}, column {}", error.line(), error.column()))
             .hint("install the version of mill that made it, or a later one")
     })

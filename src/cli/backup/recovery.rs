@@ -50,14 +50,14 @@ pub(super) async fn follow(ui: &mut Ui<'_>, api: &Api) -> Result<(), CliError> {
             format!("the cluster is restored without {}", count(failures.len(), "volume")),
         )
         .hint(format!(
-            "`mill volume restore {volume} --from BACKUP` tries another backup, and `mill volume reset {volume}` does without the data"
+            "`mill volume restore {volume} --from BACKUP` tries another backup, and `mill volume reset {volume}` continues without the data"
         ))),
         (None, Some(Service { workload, .. })) => Err(CliError::new(
             Exit::Failed,
             format!("the data is restored, but {} can't run yet", count(down.len(), "service")),
         )
         .hint(format!("`mill why {workload}` shows the next step"))),
-        (None, None) => ui.say(&format!("all services run again, after {}", duration(begun.elapsed()))),
+        (None, None) => ui.say(&format!("all services are running again after {}", duration(begun.elapsed()))),
     }
 }
 
@@ -94,7 +94,7 @@ async fn outcome(api: &Api, id: &VolumeId) -> String {
         return format!("{id} starts empty, because its backup schedule is `never`");
     };
     if transfer.volumes.len() > 1 {
-        format!("{id} is restored from the instant of {backup}")
+        format!("{id} is restored to the point in time of {backup}")
     } else {
         format!("{id} is restored from {backup}")
     }

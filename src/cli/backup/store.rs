@@ -83,7 +83,9 @@ pub(super) async fn run(ui: &mut Ui<'_>, api: &Api, args: &StoreArgs) -> Result<
         StoreCommand::Show(_) => ui.answer(&api.call(STORE, &(), &()).await?, render),
         StoreCommand::Remove(_) => {
             let removed = api.call(REMOVE_STORE, &(), &()).await?;
-            ui.answer(&removed, |_, _| "nothing is backed up from now on\n".to_owned())
+            ui.answer(&removed, |_, _| {
+                "removed the backup store; no more backups are written to it\n".to_owned()
+            })
         }
     }
 }
@@ -210,7 +212,7 @@ pub(super) async fn read_state(
         match choices.is_empty() {
             true => CliError::new(Exit::Failed, "the store has no backup of a cluster's state")
                 .hint("check the store's location"),
-            false => CliError::usage("it isn't clear which backup is meant")
+            false => CliError::usage("the choice of backup is ambiguous")
                 .because(format!("the newest of each series are {}", choices.join(", ")))
                 .hint("name one with `--from`"),
         }

@@ -48,7 +48,7 @@ pub(super) fn run(
         None => write!(ui.data, "{}", conversion.source)?,
     }
     conclude(ui, &files, conversion.findings()).map_err(|error| CliError {
-        message: "the config lacks some of the Compose file".to_owned(),
+        message: "the Compose file was only partly converted".to_owned(),
         hint: Some("each `// error:` in it says what is missing".to_owned()),
         ..error
     })?;
@@ -68,7 +68,7 @@ fn write_new(path: &Path, text: &str) -> Result<(), CliError> {
     let failed = |error: io::Error| {
         let hint = match error.kind() {
             io::ErrorKind::AlreadyExists => "remove it first, or name another file",
-            _ => "is its directory there, and is there room on the disk?",
+            _ => "check that the directory exists and the disk isn't full",
         };
         CliError::new(Exit::Failed, format!("{} can't be written", path.display())).source(&error).hint(hint)
     };

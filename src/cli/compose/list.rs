@@ -191,6 +191,6 @@ pub(super) async fn port(ui: &mut Ui<'_>, target: &Target<'_>, args: &PortArgs) 
         Exit::Failed,
         format!("{workload} doesn't publish port {}/{}", args.port, args.protocol),
     )
-    .because("a port without a number on the host is published only if `mill compose` has created the service with it")
+    .because("a port without a host port is published only if `mill compose` has created the service with it")
     .hint(format!("`mill port-forward {workload} :{}` reaches it from this machine", args.port)))
 }

@@ -92,7 +92,7 @@ impl<'a> Target<'a> {
 
     pub(super) fn files(&self) -> Result<ComposeFiles, CliError> {
         self.files.clone().ok_or_else(|| {
-            CliError::usage("there is no Compose file here or above").hint("`-f FILE` names one")
+            CliError::usage("no Compose file in this directory or its parents").hint("`-f FILE` names one")
         })
     }
 

@@ -14,8 +14,8 @@ const COMMANDS: [(&[&str], &str, &str); 6] = [
         "a container's files are on its node, and this machine has no store for them",
         "`mill compose cp SERVICE:PATH -` writes a directory as a tar archive",
     ),
-    (&["attach"], "a service's input can't be reached", "use `logs -f` or `exec`"),
-    (&["stats"], "Mill measures the whole cluster", "use `mill top`"),
+    (&["attach"], "Mill can't attach to a service's stdin", "use `logs -f` or `exec`"),
+    (&["stats"], "Mill reports resource usage for the whole cluster", "use `mill top`"),
     (&["volumes"], "volumes belong to the cluster", "use `mill volume list`"),
     (&["watch", "publish", "bridge"], "it doesn't act on a cluster", "run it with Docker Compose"),
 ];

@@ -61,8 +61,8 @@ impl ConfigText {
                 "{file} describes project `{}`, not `{asked}`",
                 parsed.spec.name
             ))
-            .because("the name in the file wins over `--project`")
-            .hint("leave `--project` away, or change the file"));
+            .because("the name in the file takes precedence over `--project`")
+            .hint("omit `--project`, or change the file"));
         }
         let Contents { files, images: file_images, .. } =
             attachments::attach(&mut parsed, self.directory(), &BTreeSet::new()).map_err(wrong)?;
@@ -79,7 +79,7 @@ impl ConfigText {
     pub(super) fn project(&self) -> Result<ProjectName, CliError> {
         let parsed = self.parse(named_after(self.holder.as_deref()).as_ref());
         parsed.map(|parsed| parsed.spec.name).map_err(|complaints| {
-            CliError::usage(format!("{} doesn't say which project is meant", self.file))
+            CliError::usage(format!("failed to read the project name from {}", self.file))
                 .complaints(complaints, &self.text)
                 .because("it can't be read")
                 .hint("fix the errors above, or name the project")
@@ -116,7 +116,7 @@ pub(super) fn read(from: impl Read, name: &str) -> Result<String, CliError> {
     let limit = u64::try_from(CONFIG_BYTES_MAX).unwrap_or(u64::MAX).saturating_add(1);
     from.take(limit).read_to_end(&mut bytes).map_err(|error| unreadable(name, &error))?;
     let no_config = |why: String| {
-        CliError::usage(format!("{name} is no config file")).because(why).hint("is it the right file?")
+        CliError::usage(format!("{name} isn't a config file")).because(why).hint("is it the right file?")
     };
     if bytes.len() > CONFIG_BYTES_MAX {
         return Err(no_config(format!("it has more than {} KiB", CONFIG_BYTES_MAX >> 10)));

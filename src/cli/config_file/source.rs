@@ -170,11 +170,13 @@ impl SourceArgs {
         let files = self.compose(invocation);
         match (self.files.is_empty(), files.first()) {
             (true, Some(_)) => Ok(files),
-            (true, None) => Err(no_file("there is no Compose file here or above")),
+            (true, None) => Err(no_file("no Compose file in this directory or its parents")),
             (false, _) => match self.format(invocation)? {
                 Format::Compose(files) => Ok(*files),
-                Format::Config(config) => Err(CliError::usage(format!("{} is no Compose file", config.file))
-                    .hint("`mill plan` checks a config file")),
+                Format::Config(config) => {
+                    Err(CliError::usage(format!("{} isn't a Compose file", config.file))
+                        .hint("`mill plan` checks a config file"))
+                }
             },
         }
     }

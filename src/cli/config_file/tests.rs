@@ -97,7 +97,7 @@ fn options_that_do_not_fit_the_file_are_refused() {
     for (args, hint) in [
         (FileArgs { images: image("wbe=nginx:2"), ..args.clone() }, "it has: web, migrate"),
         (FileArgs { images: twice, ..args.clone() }, "remove one"),
-        (named(&args, "blog"), "leave `--project` away"),
+        (named(&args, "blog"), "omit `--project`"),
         (of("/nonexistent/mill.kdl"), "`-f FILE`"),
         (of("/"), "check that it is a file"),
     ] {

@@ -53,7 +53,7 @@ fn rows(frame: &mut Frame<'_>, area: Rect, console: &mut Console, wraps: bool) {
         let text = match &place.page {
             None => "Loading…",
             Some(_) if place.search.is_empty() => "Nothing yet.",
-            Some(_) => "No row has this text. Esc ends the search.",
+            Some(_) => "No matching rows. Esc clears the search.",
         };
         return frame.render_widget(text, area);
     }
@@ -128,7 +128,7 @@ fn foot(console: &Console, terminal: &Terminal) -> String {
                 None => "",
             };
             let search =
-                if search.is_empty() { "/ search".to_owned() } else { format!("Esc ends /{search}") };
+                if search.is_empty() { "/ search".to_owned() } else { format!("Esc clears /{search}") };
             (Colour::Grey, format!("{keys}{search}  ? keys  q quit"))
         }
     };

@@ -65,9 +65,9 @@ pub(super) enum Tab {
 
 pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &ConsoleArgs) -> Result<(), CliError> {
     if !has_terminal(ui) {
-        return Err(CliError::usage("the console needs a terminal, and has no JSON")
+        return Err(CliError::usage("the console needs a terminal, and has no JSON output")
             .because("it reads keys and draws on the whole screen")
-            .hint("over ssh, add `-t`; for a script there is `mill status --json`"));
+            .hint("over ssh, add `-t`; in a script, use `mill status --json`"));
     }
     let Some(node) = args.node.clone() else { return show(ui, api, View::of(args.page)).await };
     let node = api.clone().of_node(node).actors().await?.node;

@@ -114,7 +114,7 @@ impl View {
 impl Action {
     pub(super) async fn run(self, api: &Api) -> Update {
         let begun = |deploy: mill_api::deploys::Deploy| {
-            format!("deploy #{} of {} has begun; 3 shows it", deploy.id, deploy.project)
+            format!("started deploy #{} of {}; press 3 to see it", deploy.id, deploy.project)
         };
         let result = match self {
             Self::Scale(service, replicas) => api.scale(&service, replicas).await.map(begun),
@@ -127,12 +127,9 @@ impl Action {
                 let promoted = api.call(PROMOTE, &id, &PromoteRequest::default()).await;
                 promoted.map(|_| format!("deploy #{id} of {project} is promoted"))
             }
-            Self::RestartActor(node, path) => api
-                .clone()
-                .of_node(node)
-                .restart_actor(&path)
-                .await
-                .map(|()| format!("{path} is started again")),
+            Self::RestartActor(node, path) => {
+                api.clone().of_node(node).restart_actor(&path).await.map(|()| format!("restarted {path}"))
+            }
         };
         Update::Done(result.map_err(describe))
     }
@@ -193,7 +190,7 @@ impl Page {
             });
         }
         if rows.is_empty() {
-            Self::of_text("Nothing is wrong. 2 shows the services.")
+            Self::of_text("No problems. Press 2 to see the services.")
         } else {
             Self { rows, ..Self::default() }
         }
@@ -341,7 +338,7 @@ async fn detail(api: &Api, item: Item, terminal: &Terminal) -> Result<Page, Clie
             Ok(Page::of_table(
                 &text,
                 all.into_iter().map(|alloc| Some(Item::Alloc(alloc.id))),
-                "Nothing runs on it.",
+                "Nothing is running on this node.",
             ))
         }
         Item::Alloc(alloc) => inspect(format!("alloc:{alloc}")).await,

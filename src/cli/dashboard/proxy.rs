@@ -76,7 +76,7 @@ impl Proxy {
     pub(super) fn new(api: Api) -> Result<Self, CliError> {
         let mut random = [0; 16];
         let drawn = rustls::crypto::ring::default_provider().secure_random.fill(&mut random);
-        drawn.map_err(|_| CliError::new(Exit::Failed, "the system provides no random numbers"))?;
+        drawn.map_err(|_| CliError::new(Exit::Failed, "failed to get random numbers from the system"))?;
         Ok(Self { api, key: format!("{:032x}", u128::from_le_bytes(random)), signed_in: Notify::new() })
     }
 
@@ -115,10 +115,7 @@ impl Proxy {
             (&Method::GET, _) if is_dashboard_file(&head) || is_among(&READS, &head) => None,
             (&Method::POST, Ok(body)) if is_among(&ACTIONS, &head) => Some(body.to_bytes()),
             _ => {
-                return refusal(
-                    StatusCode::BAD_REQUEST,
-                    "`mill ui` passes on only the requests of the dashboard.",
-                );
+                return refusal(StatusCode::BAD_REQUEST, "`mill ui` forwards only the dashboard's requests.");
             }
         };
         let path = head.uri.path_and_query().map_or("/", |path| path.as_str());

@@ -156,7 +156,7 @@ pub(crate) async fn leave(ui: &mut Ui<'_>, api: &Api, args: &LeaveArgs) -> Resul
     }
     confirm_volume_loss(ui, &api.volumes().await?, &name, args.yes).map_err(|error| CliError {
         hint: Some(format!(
-            "{name} is still a member, and drained; `mill resume {name}` lets it take work again"
+            "{name} is still a member, and drained; `mill resume {name}` makes it schedulable again"
         )),
         ..error
     })?;

@@ -131,7 +131,7 @@ fn parse_variable(text: &str) -> Result<(String, String), CliError> {
     }
     if name.starts_with(COMPOSE_PREFIX) {
         return Err(CliError::usage(format!("`{name}` can't be stored"))
-            .because("it is needed before the cluster is asked")
+            .because("it is needed before connecting to the cluster")
             .hint("set it in the shell or in `.env`"));
     }
     let value = value.or_else(|| std::env::var(name).ok());
@@ -179,7 +179,9 @@ async fn import(
         ui.say(&draw(&warnings, &ui.talk_terminal))?;
     }
     for (name, _) in variables.extract_if(.., |name, _| name.starts_with(COMPOSE_PREFIX)) {
-        ui.say(&format!("warning: {name} isn't stored, because it is needed before the cluster is asked"))?;
+        ui.say(&format!(
+            "warning: {name} isn't stored, because it is needed before connecting to the cluster"
+        ))?;
     }
     store(ui, invocation, target, variables).await
 }

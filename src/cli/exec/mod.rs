@@ -226,9 +226,9 @@ pub(super) fn failed(error: mill_api::ApiError, code: Option<u8>) -> CliError {
 }
 
 fn misunderstood() -> CliError {
-    CliError::new(Exit::Failed, "the answer isn't one to running a program")
+    CliError::new(Exit::Failed, "unexpected response to the exec request")
         .because("the cluster runs another version of Mill")
-        .hint("compare `mill --version` here and there")
+        .hint("compare `mill --version` on this machine and on the nodes")
 }
 
 /// Signals that this process may receive while the program runs.
@@ -251,8 +251,9 @@ enum ExecSignal {
 impl Signals {
     fn hook() -> Result<Self, CliError> {
         let hook = |kind| {
-            signal(kind)
-                .map_err(|error| CliError::new(Exit::Failed, "signals can't be received").source(&error))
+            signal(kind).map_err(|error| {
+                CliError::new(Exit::Failed, "failed to install signal handlers").source(&error)
+            })
         };
         Ok(Self {
             resized: hook(SignalKind::window_change())?,

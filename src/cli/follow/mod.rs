@@ -47,7 +47,7 @@ pub(crate) async fn begun(ui: &mut Ui<'_>, api: &Api, deploy: &Deploy, detach: b
     }
     ui.answer_with_hints(deploy, |deploy, _| {
         let (project, id) = (&deploy.project, deploy.id);
-        format!("{project} #{id} is under way; `mill deploy --attach {id}` follows it\n")
+        format!("{project} #{id} is in progress; `mill deploy --attach {id}` follows it\n")
     })
 }
 

@@ -285,6 +285,6 @@ fn no_builder(choice: &str) -> CliError {
         return CliError::new(Exit::Failed, "this cluster doesn't build images").hint(enable);
     }
     CliError::new(Exit::Failed, "`build` needs Docker, Podman, Buildah or BuildKit on this machine")
-.because(format!("none of them answers this user; {CHOICE} may name `docker`, `podman`, `buildah`, `buildctl` or `node`"))
+.because(format!("none of them is available to this user; {CHOICE} may name `docker`, `podman`, `buildah`, `buildctl` or `node`"))
 .hint(format!("{enable}. Or send an image from another machine: `mill image push FILE.tar NAME`, then `mill up --image NAME=mill.local/PROJECT/NAME`"))
 }

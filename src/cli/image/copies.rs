@@ -42,7 +42,7 @@ pub(crate) async fn await_copies(
             > Timings::default().image_copy_patience * 3 + Duration::from_secs(found.bytes.0 / COPY_RATE_MIN)
         {
             steps.end(ui, "not copied", &format!("only on {nodes} so far"))?;
-            return ui.say("warning: the other nodes keep trying, and their logs say what stops them");
+            return ui.say("warning: the other nodes keep trying, and their logs show the errors");
         }
         steps.update("to a second node");
         sleep(COPY_POLL.max(begun.elapsed() / 10)).await;

@@ -93,7 +93,7 @@ fn failed(from: &str) -> impl FnOnce(LocalFilesError) -> CliError {
     move |error| {
         let hint = match error {
             LocalFilesError::Changed => {
-                "run the command again when nothing writes there; nothing was deployed"
+                "run the command again when the files aren't changing; nothing was deployed"
             }
             _ => "fix that, or mount only the files that the service needs; nothing was deployed",
         };

@@ -39,7 +39,8 @@ pub(super) async fn run<'a>(
             run.steps.begin(run.ui, repository.name.as_str(), "building")?;
             builder.publish(build, &mut |line| run.show(line)).await.map_err(failed)?;
             run.steps.end(run.ui, "pushed", &name)?;
-            let invalid = |error| CliError::usage(format!("`{name}` names no image")).source(&error);
+            let invalid =
+                |error| CliError::usage(format!("`{name}` isn't a valid image reference")).source(&error);
             images.push((planned, name.parse().map_err(invalid)?));
         } else {
             let mut upload = run.upload(planned).await?;

@@ -108,7 +108,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &ImageAr
         ImageCommand::Push(args) => push(ui, invocation, args).await,
         ImageCommand::List(_) => ui.list(
             &invocation.api()?.images().await?.images,
-            "no images; `mill up` and `mill image push` send them",
+            "no images; `mill up` and `mill image push` upload them",
             render,
         ),
         ImageCommand::Delete(args) => delete(ui, invocation, args).await,
@@ -191,7 +191,7 @@ async fn in_builder(source: &str, platform: &str) -> Option<BuilderImage> {
 async fn open(source: &str, platform: &str) -> Result<LocalImage, CliError> {
     let failed = || {
         CliError::usage(format!("{source} can't be pushed"))
-            .hint("push a file of `docker save IMAGE`, an OCI layout, or the name of an image here")
+            .hint("push an archive from `docker save IMAGE`, an OCI layout, or the name of a local image")
     };
     let read = match source {
         "-" => LocalImage::from_stdin(platform),
@@ -199,7 +199,7 @@ async fn open(source: &str, platform: &str) -> Result<LocalImage, CliError> {
         name => {
             let builder = Builder::find().await.filter(|builder| *builder != Builder::Buildctl);
             let builder = builder.ok_or_else(|| {
-                failed().because("it is no file, and no Docker, Podman or Buildah answers here")
+                failed().because("it isn't a file, and Docker, Podman and Buildah are unavailable")
             })?;
             LocalImage::from_file(
                 builder.save(name).await.map_err(|error| with_cause(failed(), error))?,
@@ -210,7 +210,7 @@ async fn open(source: &str, platform: &str) -> Result<LocalImage, CliError> {
     read.map_err(|error| match error {
         ArchiveError::Temporary(_) => CliError::new(Exit::Failed, failed().message)
             .source(&error)
-            .hint("make room there, or name another directory in TMPDIR"),
+            .hint("free up disk space, or set TMPDIR to another directory"),
         ArchiveError::Platform { .. } => {
             failed().source(&error).hint(format!("build it with `--platform {platform}`"))
         }
@@ -223,7 +223,7 @@ async fn open(source: &str, platform: &str) -> Result<LocalImage, CliError> {
 
 fn unreadable(error: &ArchiveError) -> CliError {
     let hint = match error {
-        ArchiveError::Temporary(_) => "make room there, or name another directory in TMPDIR",
+        ArchiveError::Temporary(_) => "free up disk space, or set TMPDIR to another directory",
         _ => "check that nothing changes the image or its file, and run the command again",
     };
     CliError::new(Exit::Failed, "the image can't be prepared for the upload").source(error).hint(hint)
@@ -238,7 +238,7 @@ fn target(invocation: &Invocation, name: &str) -> Result<(Workload, ImageRef), C
             let project = ProjectHere::find(invocation)?.name(|_| true);
             let unknown = || {
                 CliError::usage("which project?")
-                    .because("an image belongs to one, and there is no config file here")
+                    .because("an image belongs to a project, and there is no config file here")
                     .hint(format!("name it: `shop/{short}`"))
             };
             format!("{}/{short}", project.ok_or_else(unknown)?)
@@ -247,8 +247,8 @@ fn target(invocation: &Invocation, name: &str) -> Result<(Workload, ImageRef), C
     let image =
         format!("{CLUSTER_REGISTRY}/{whole}").parse::<ImageRef>().ok().filter(|image| image.digest.is_none());
     image.and_then(|image| Some((image.pushed_repository()?, image))).ok_or_else(|| {
-        CliError::usage(format!("`{name}` can't name an image of the cluster"))
-            .because("its project and its name have lower-case letters, digits and `-`")
+        CliError::usage(format!("`{name}` isn't a valid name for a cluster image"))
+            .because("the project and the name may contain lower-case letters, digits and `-`")
             .hint("for example `shop/web:v2`")
     })
 }

@@ -103,7 +103,7 @@ async fn upload_context(run: &mut BuildRun<'_, '_>, context: BuildContext) -> Re
     let failed = |error: &dyn std::error::Error| {
         CliError::new(Exit::Failed, "a build context can't be uploaded")
             .source(error)
-            .hint("nothing was deployed; run the command again when nothing writes there")
+            .hint("nothing was deployed; run the command again when the files aren't changing")
     };
     let suffix = digest_of(context.label.as_bytes()).map_err(|error| failed(&error))?;
     let name = format!("context-{:.6}", suffix.hex()).parse().map_err(|error| failed(&error))?;

@@ -84,9 +84,9 @@ impl Transfer {
                 }
                 None if attempts < ATTEMPTS_MAX => {}
                 None => {
-                    return Err(CliError::new(Exit::Failed, "the image doesn't arrive as it was read")
-                        .because("a layer had another digest each time")
-                        .hint("is its file being changed, or a disk faulty?"));
+                    return Err(CliError::new(Exit::Failed, "the uploaded image failed verification")
+                        .because("a layer's digest didn't match on any attempt")
+                        .hint("check that the image file isn't changing and no disk is faulty"));
                 }
             }
         }

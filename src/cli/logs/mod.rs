@@ -193,7 +193,7 @@ async fn selection(
         Some(first) if services.iter().all(|other| other.project == first.project) => first.project.clone(),
         Some(_) => {
             return Err(CliError::usage("these services belong to several projects")
-                .hint("ask for each project by itself"));
+                .hint("run the command separately for each project"));
         }
         None => workload::project(api, invocation, None).await?.name,
     };
@@ -230,7 +230,7 @@ fn nothing(name: &str, args: &LogsArgs) -> String {
         (Some(_), _) | (_, Some(_)) => format!("no {matching}lines of {name} in that time"),
         _ if args.grep.is_some() || args.all => format!("no {matching}lines of {name} are kept"),
         _ if args.previous => format!("no earlier run of {name} is kept, or it wrote nothing"),
-        _ => format!("no lines of {name}; `--all` looks at ended replicas too"),
+        _ => format!("no lines of {name}; `--all` includes ended replicas"),
     }
 }
 
@@ -266,7 +266,7 @@ mod tests {
     fn nothing_is_said_to_be_nothing() {
         use clap::Parser as _;
         for (line, says) in [
-            ("web", "no lines of web; `--all` looks"),
+            ("web", "no lines of web; `--all` includes"),
             ("web --previous", "no earlier run of web is kept"),
             ("web --since 10m -p", "no lines of web in the last 10m"),
         ] {

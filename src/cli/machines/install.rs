@@ -50,7 +50,7 @@ impl PackageArgs {
                 .hint("add `--from FILE`; `cargo xtask deb` builds one in target/debian"));
         };
         location.parse().map_err(|error: PackageError| {
-            CliError::usage(format!("packages can't be taken from {location}")).source(&error).hint(SOURCES)
+            CliError::usage(format!("failed to get packages from {location}")).source(&error).hint(SOURCES)
         })
     }
 

@@ -228,7 +228,7 @@ pub(super) async fn join(
 ) -> Result<(), CliError> {
     let Invitation { token, identity, options } = invitation;
     let no_address =
-        || CliError::new(Exit::Failed, "the cluster gave no address to join at").hint("upgrade its nodes");
+        || CliError::new(Exit::Failed, "the cluster returned no join address").hint("upgrade its nodes");
     let at = token.join_at.ok_or_else(no_address)?.to_string();
     // A node that isn't up may be an earlier attempt of the same machine. The cluster decides about its name.
     let is_up = |node: &&Node| matches!(node.state, NodeState::Ready | NodeState::Draining);

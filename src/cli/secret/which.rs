@@ -120,7 +120,7 @@ fn none(typed: &str, secrets: &[Secret]) -> CliError {
         similar => format!("did you mean `{}`?", similar.join("` or `")),
     };
     CliError::new(Exit::Refused, format!("there is no secret `{typed}`"))
-        .because("none of that name was set, or it was deleted")
+        .because("the secret was never set, or was deleted")
         .hint(hint)
 }
 

@@ -199,7 +199,7 @@ fn list(tokens: &[TokenInfo], terminal: &Terminal) -> String {
         let own = token.expires_at.map_or_else(|| "never".to_owned(), |end| ahead(end, terminal.now));
         match ca_ends {
             _ if token.expired => row.painted(Colour::Red, "expired"),
-            Some(end) if end <= terminal.now => row.cell(format!("{own} (its CA has ended)")),
+            Some(end) if end <= terminal.now => row.cell(format!("{own} (its CA has expired)")),
             Some(end) => row.cell(format!("{own} (its CA: {})", ahead(end, terminal.now))),
             None => row.cell(own),
         };

@@ -94,7 +94,7 @@ fn every(text: &str) -> Result<Duration, String> {
     let shortest = mill_model::Timings::default().usage_shared_for;
     let every = humantime::parse_duration(text).map_err(|error| error.to_string())?;
     match every < shortest {
-        true => Err(format!("nodes look every {} at most", humantime::format_duration(shortest))),
+        true => Err(format!("the interval must be at least {}", humantime::format_duration(shortest))),
         false => Ok(every),
     }
 }

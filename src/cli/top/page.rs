@@ -56,7 +56,7 @@ pub(super) fn screen(view: &View, sample: &Sample, size: Size, terminal: &Termin
     let rest = sample.allocs.get(view.first..).unwrap_or_default();
     let shown = rest.get(..room.min(rest.len())).unwrap_or_default();
     match sample.allocs.is_empty() {
-        true => lines.push("no alloc lives: `mill deploy -f FILE` makes some".to_owned()),
+        true => lines.push("no running allocs: deploy a project with `mill deploy -f FILE`".to_owned()),
         false => lines.extend(allocs_table(shown, terminal).lines().map(str::to_owned)),
     }
     let foot = foot(view, sample, shown.len(), terminal);
@@ -68,7 +68,11 @@ pub(super) fn screen(view: &View, sample: &Sample, size: Size, terminal: &Termin
 
 fn problem(sample: &Sample, terminal: &Terminal) -> Option<String> {
     let problem = sample.problem.as_ref()?;
-    Some(terminal.paint(Colour::Yellow, &format!("what containers use isn't known: {problem}")).into_owned())
+    Some(
+        terminal
+            .paint(Colour::Yellow, &format!("container resource usage is unavailable: {problem}"))
+            .into_owned(),
+    )
 }
 
 fn foot(view: &View, sample: &Sample, shown: usize, terminal: &Terminal) -> String {

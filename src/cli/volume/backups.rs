@@ -207,7 +207,7 @@ pub(super) async fn restore(
     else {
         let what = request
             .backup
-            .map_or_else(|| format!("of `{id}`"), |named| format!("of a volume that `{named}` names"));
+            .map_or_else(|| format!("of `{id}`"), |named| format!("of a volume matching `{named}`"));
         return Err(CliError::new(Exit::Failed, format!("the store has no backup {what}"))
             .hint("`mill volume backups` lists them"));
     };
@@ -227,7 +227,7 @@ pub(super) async fn restore(
     let names: Vec<String> =
         existing.iter().filter(|volume| replaced.contains(&volume.id())).map(name_of).collect();
     if !names.is_empty() {
-        let others = if request.together { ", and the others of that instant" } else { "" };
+        let others = if request.together { ", and the others from the same point in time" } else { "" };
         ui.confirm(
             &format!("Replace all files in the volume {} by {source}{others}?", names.join(" and ")),
             yes,

@@ -83,7 +83,7 @@ pub(super) async fn run(ui: &mut Ui<'_>, api: &Api, args: &ImportArgs) -> Result
     let unreadable = |error: std::io::Error| {
         CliError::new(Exit::Failed, format!("{} can't be read", source.display()))
             .source(&error)
-            .hint(format!("{id} is as it was"))
+            .hint(format!("{id} is unchanged"))
     };
     let input = Input::open(&source).map_err(unreadable)?;
     if api.volumes().await?.iter().any(|volume| volume.id() == *id) {
@@ -113,7 +113,7 @@ pub(super) async fn upload(
     let send = async { api.archive(UPLOAD, id, &query).await?.send(parts).await?.map_err(unreadable) };
     let sent = tokio::select! {
         sent = send => sent,
-        () = interrupted() => Err(CliError::new(Exit::Interrupted, format!("{id} wasn't imported")).hint("it is as it was")),
+        () = interrupted() => Err(CliError::new(Exit::Interrupted, format!("{id} wasn't imported")).hint("the volume is unchanged")),
     };
     if sent.is_err() {
         // Its node would cancel it too, a moment later. The next attempt needn't wait for that.
@@ -154,20 +154,21 @@ fn docker_directory(name: &str) -> Result<PathBuf, CliError> {
     );
     match facts.strip_prefix("local 0 ").map(PathBuf::from) {
         _ if !users.is_empty() => Err(refused(format!("{} may be writing to it", users.replace('\n', ", ")))
-            .hint("`docker compose stop` comes first")),
+            .hint("run `docker compose stop` first")),
         Some(directory) if directory.is_dir() => Ok(directory),
         Some(directory) => {
-            Err(refused(format!("{} isn't on this machine, or only root may enter it", directory.display()))
+            Err(refused(format!("{} isn't on this machine, or only root may access it", directory.display()))
                 .hint(by_pipe))
         }
         // Its directory is empty while no container has it mounted.
-        None => Err(refused("it is a mount of something else".to_owned()).hint(by_pipe)),
+        None => Err(refused("the volume isn't a plain local directory".to_owned()).hint(by_pipe)),
     }
 }
 
 fn owner(text: &str) -> Result<UploadQuery, String> {
     let (uid, gid) = text.split_once(':').unwrap_or((text, text));
-    let number =
-        |text: &str| text.parse().map(Some).map_err(|_| "an owner is a number, or two: 999:999".to_owned());
+    let number = |text: &str| {
+        text.parse().map(Some).map_err(|_| "expected a numeric UID or UID:GID, such as 999:999".to_owned())
+    };
     Ok(UploadQuery { uid: number(uid)?, gid: number(gid)?, allow_empty: false })
 }

@@ -141,7 +141,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &VolumeA
         }
         VolumeCommand::Delete(PromptArgs { volume, yes, .. }) => {
             let question = match directory_of(api, volume).await {
-                Some(directory) => format!("Forget {volume}? The files in {directory} stay."),
+                Some(directory) => format!("Unregister {volume}? The files in {directory} are kept."),
                 None => format!("Delete the volume {volume} and all data in it?"),
             };
             ui.confirm(&question, *yes)?;
@@ -149,13 +149,13 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &VolumeA
             match ui.json {
                 true => ui.answer(&deleted, |_, _| String::new()),
                 false if deleted.directory.is_some() => {
-                    ui.say(&format!("{volume} is forgotten; its files stay"))
+                    ui.say(&format!("unregistered {volume}; its files are kept"))
                 }
                 false if deleted.recoverable => {
                     ui.say(&format!("deleted the volume {volume}"))?;
                     replaced::explain_recovery(ui, &[deleted.id()])
                 }
-                false if deleted.cloud.is_some() => ui.say(&format!("the provider destroys {volume}")),
+                false if deleted.cloud.is_some() => ui.say(&format!("the provider will delete {volume}")),
                 false => ui.say(&format!("{} removes the data of {volume}", deleted.node)),
             }
         }
@@ -205,8 +205,8 @@ async fn reset(ui: &mut Ui<'_>, api: &Api, id: &VolumeId, yes: bool) -> Result<(
     }
     let fate = match (&reset.cloud, reset.node_removed) {
         _ if reset.directory.is_some() => return ui.say(&format!("no service waits for {id} any more")),
-        (Some(_), _) => "the provider destroys the data".to_owned(),
-        (None, true) => format!("{} keeps its files, should it come back", reset.node),
+        (Some(_), _) => "the provider will delete the data".to_owned(),
+        (None, true) => format!("{} keeps its files if it rejoins", reset.node),
         (None, false) => format!("{} removes the data", reset.node),
     };
     ui.say(&format!("{id} will be empty when it is next mounted; {fate}"))
@@ -231,7 +231,7 @@ async fn cancel(ui: &mut Ui<'_>, api: &Api, id: &VolumeId) -> Result<(), CliErro
             let cancelled = api.call(mill_api::backups::CANCEL, id, &()).await?;
             ui.answer(&cancelled, |_, _| format!("the backup of {id} is cancelled\n"))
         }
-        cancelled => ui.answer(&cancelled?, |_, _| format!("{id} stays as it was\n")),
+        cancelled => ui.answer(&cancelled?, |_, _| format!("{id} is unchanged\n")),
     }
 }
 

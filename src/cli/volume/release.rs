@@ -47,7 +47,10 @@ pub(super) async fn run(ui: &mut Ui<'_>, api: &Api, args: &ReleaseArgs) -> Resul
     let volume = api.call(GET, id, &()).await?;
     if *force && volume.cloud.is_some() && !volume.deleted {
         ui.confirm(
-            &format!("If {} still writes to {id}, that may ruin it. Is that node off?", volume.node),
+            &format!(
+                "If {} still writes to {id}, that may corrupt the volume. Is that node off?",
+                volume.node
+            ),
             *yes,
         )?;
     }
@@ -65,10 +68,10 @@ pub(super) async fn release(
     let (begun, mut volume) = (Instant::now(), api.call(RELEASE, id, request).await?);
     let to = volume.moving_to.clone().unwrap_or_else(|| volume.node.clone());
     if volume.deleted {
-        return ui.answer(&volume, |_, _| format!("{id} is forgotten; destroy it at the provider\n"));
+        return ui.answer(&volume, |_, _| format!("unregistered {id}; delete it at the provider\n"));
     }
     if detach {
-        return ui.answer(&volume, |_, _| format!("{id} is being given to {to}\n"));
+        return ui.answer(&volume, |_, _| format!("{id} is being moved to {to}\n"));
     }
     let (mut interrupted, mut said) = (std::pin::pin!(interrupted()), None);
     while let Some(stage) = stage(&volume) {
@@ -86,14 +89,14 @@ pub(super) async fn release(
                 Err(error) => return Err(error.into()),
             },
             () = &mut interrupted => {
-                return Err(CliError::new(Exit::Interrupted, "it goes on without this command")
-                    .hint(format!("`mill volume list` shows where {id} is; `mill volume cancel {id}` calls it off until it is detached")));
+                return Err(CliError::new(Exit::Interrupted, "the operation continues in the background")
+                    .hint(format!("`mill volume list` shows where {id} is; `mill volume cancel {id}` cancels the move until the volume is detached")));
             }
         }
     }
     if volume.node != to {
         return Err(CliError::new(Exit::Failed, format!("{id} is on {}, not on {to}", volume.node))
-            .because("the move was cancelled, or one of the two nodes came or went")
+            .because("the move was cancelled, or one of the two nodes changed its state")
             .hint("`mill nodes` shows which are up"));
     }
     ui.answer(&volume, |_, _| format!("{id} is on {to} after {}\n", duration(begun.elapsed())))

@@ -116,8 +116,11 @@ impl Converter<'_> {
                 );
             }
             (None, Some(backup)) => self.error(
-                unsupported(backup.key, "only the writable bind mount of a directory has its `backup` here")
-                    .hint("for a named volume, put `x-mill` below its name in the top-level `volumes`"),
+                unsupported(
+                    backup.key,
+                    "`backup` is valid here only for a writable bind mount of a directory",
+                )
+                .hint("for a named volume, put `x-mill` below its name in the top-level `volumes`"),
             ),
             _ => {}
         }

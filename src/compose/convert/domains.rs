@@ -93,7 +93,7 @@ impl Converter<'_> {
             let hint = format!("write `{place} SERVICE={}` with one of: {}", request.host, keys.join(", "));
             Box::new(
                 RawDiagnostic::new(Code::BadValue, at, message)
-                    .because("a domain leads to one service")
+                    .because("a domain routes to exactly one service")
                     .hint(hint),
             )
         })

@@ -15,7 +15,7 @@ impl Converter<'_> {
         for (key, node) in model.tree.entries("x-mill").filter(|(key, _)| !SETTINGS.contains(key)) {
             let problem =
                 differs(node.key, format!("{} has no effect in the top-level `x-mill`", quote(key)));
-            self.warning(problem.hint(format!("it has {}", listed(&SETTINGS))));
+            self.warning(problem.hint(format!("expected one of: {}", listed(&SETTINGS))));
         }
         if let Some(environment) = model.environment().filter(|it| it.kind == EnvironmentKind::Undefined) {
             self.error(undefined(&environment.name, &model.environments.projects, at));

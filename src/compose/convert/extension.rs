@@ -50,7 +50,7 @@ impl Converter<'_> {
                     self.error(
                         problem
                             .hint(format!(
-                                "it has `task: true`, `node`, and the fields of a {kind} in a config file"
+                                "valid keys are `task: true`, `node`, and the fields of a {kind} in a config file"
                             ))
                             .maybe_hint(similar),
                     );

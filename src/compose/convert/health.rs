@@ -35,7 +35,7 @@ impl Converter<'_> {
                 let problem = RawDiagnostic::new(
                     Code::BadValue,
                     kind.span,
-                    "`test` is a list without its kind or its command",
+                    "the `test` list is missing its type or its command",
                 );
                 return self.error(
                     problem

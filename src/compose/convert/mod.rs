@@ -281,7 +281,7 @@ impl<'a> Converter<'a> {
                 list.key,
                 format!("`{name}` has more than {} items", most(name)),
             );
-            self.error(problem.hint("a service has far fewer: is a range or an alias larger than meant?"));
+            self.error(problem.hint("check for a range or an alias that is larger than intended"));
             return page;
         }
         if services.is_empty() && !self.report.has_errors() {

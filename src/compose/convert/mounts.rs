@@ -151,7 +151,8 @@ impl<'a> Converter<'a> {
         let identity = identity(self.model, mount.source);
         let spelling = *self.volume_spellings.entry(name.clone()).or_insert(identity);
         if spelling != identity {
-            let message = format!("the volumes {} and {} would be one", quote(spelling), quote(identity));
+            let message =
+                format!("the volumes {} and {} have conflicting names", quote(spelling), quote(identity));
             self.error(
                 RawDiagnostic::new(Code::DuplicateName, mount.origin, message)
                     .because(format!("both are `{name}` in Mill"))

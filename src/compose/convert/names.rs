@@ -51,7 +51,7 @@ impl<'a> Converter<'a> {
                 Some(owner) if *owner == name => continue,
                 Some(_) => "another service has this name".to_owned(),
                 None if !is_alias(alias) => {
-                    "such a name has letters, digits, `-` and `_`, and no dot".to_owned()
+                    "an alias may contain letters, digits, `-` and `_`, but no dot".to_owned()
                 }
                 None if line.values.len() == ALIASES_MAX => {
                     format!("a service has at most {ALIASES_MAX} aliases")

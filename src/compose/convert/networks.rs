@@ -130,7 +130,7 @@ impl Converter<'_> {
             problem.because("that service isn't in private mode").hint(USE_PRIVATE_MODE)
         } else {
             problem
-                .because("it leads to no service of this project with a network of its own")
+                .because("it doesn't refer to a service of this project that has its own network")
                 .hint("write `service:NAME`")
         });
     }

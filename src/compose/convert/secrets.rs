@@ -249,10 +249,14 @@ impl<'a> Converter<'a> {
     /// The variable that a secret or config names, and its value.
     pub(super) fn variable_of(&mut self, definition: &'a Node) -> Option<(&'a Node, &'a str)> {
         let Some(variable) = definition.get("environment") else {
-            let problem = RawDiagnostic::new(Code::MissingField, definition.key, "this has no content");
+            let problem = RawDiagnostic::new(
+                Code::MissingField,
+                definition.key,
+                "this secret or config has no content",
+            );
             self.error(
                 problem
-                    .because("it comes from a file or a variable")
+                    .because("the content must come from a file or a variable")
                     .hint("add `file: …` or `environment: …`"),
             );
             return None;

@@ -297,7 +297,7 @@ pub(crate) const KEYS: &[Key] = keys! {
     }
     "services.deploy.update_config" {
         "parallelism" Number, SAME;
-        "order" Choice(&["start-first", "stop-first"]), Honoured("Defaults to start-first, or to stop-first if the service has a volume, a device or a writable bind mount.");
+        "order" Choice(&["start-first", "stop-first"]), Honoured("Defaults to start-first, or to stop-first if the service is in host mode or has a volume, a device or a writable bind mount.");
         "failure_action" Text, Warning("a failed update is always rolled back", REMOVE), unless ["rollback", "pause"];
         "monitor" Duration, Honoured("Begins once, when all services are updated. Defaults to 5s without a health check, else to 0s.");
         "delay max_failure_ratio" Text, Warning("an update continues when the new replicas are healthy, and is rolled back if one fails", REMOVE), unless ["0", "0s"];

@@ -8,7 +8,8 @@ use crate::raw_diagnostic::{DiagnosticSink, RawDiagnostic};
 pub(crate) fn one_word(command: Option<&Argv>, out: &mut DiagnosticSink) {
     let Some([word]) = command.map(|argv| argv.words.as_slice()) else { return };
     let Some(text) = word.template.as_text().filter(|text| text.contains(' ')) else { return };
-    let finding = RawDiagnostic::new(Code::OneWord, word.span, "a command of one word with spaces");
+    let finding =
+        RawDiagnostic::new(Code::OneWord, word.span, "the command is a single argument that contains spaces");
     let apart: Vec<String> = text.split_whitespace().map(|word| format!("\"{word}\"")).collect();
     let plain = text.len() < 60 && !text.contains(['"', '\'', '\\', '\n', '$']);
     let hint = if plain {

@@ -23,7 +23,7 @@ pub(super) fn check(workload: &Workload, out: &mut DiagnosticSink) {
 fn point_out(word: &TemplateText, out: &mut DiagnosticSink) {
     for reference in &word.references {
         let Part::Secret(name) = &reference.value else { continue };
-        let message = format!("the secret `{name}` on a command line");
+        let message = format!("the secret `{name}` is exposed on a command line");
         let finding = RawDiagnostic::new(Code::SecretOnCommandLine, reference.span, message);
         out.warning(finding.hint("pass it in `env`, or as a file: `secret \"NAME\" path=\"…\"`"));
     }

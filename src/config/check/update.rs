@@ -48,14 +48,16 @@ fn check_canary(workload: &Workload, service: &Service, out: &mut DiagnosticSink
     let has_volume = container.volumes.iter().any(|it| matches!(it.kind, Ok(VolumeKind::Persistent { .. })));
     let is_exclusive = has_volume || !container.options.cdi_devices.is_empty();
     let (message, hint) = match update.order.as_ref().map(|order| order.value) {
-        _ if service.per_node => ("a canary of a service that runs once on each node", "remove `canary`"),
-        Some(UpdateOrder::StopFirst) => ("a canary with stop-first", "remove `canary` or `order`"),
+        _ if service.per_node => ("a per-node service can't have a canary", "remove `canary`"),
+        Some(UpdateOrder::StopFirst) => {
+            ("a canary can't be used with stop-first", "remove `canary` or `order`")
+        }
         None if is_exclusive => (
-            "a canary of a service with a persistent volume or a device",
+            "a canary conflicts with a persistent volume or a device",
             "remove `canary`; if two versions can use it at once, write `order=\"start-first\"` and share it",
         ),
         None if container.options.network.is_host() => (
-            "a canary in host mode",
+            "a canary conflicts with host mode",
             "remove `canary`; if it can run on another node, write `order=\"start-first\"`",
         ),
         Some(UpdateOrder::StartFirst) | None => return,

@@ -94,15 +94,15 @@ fn check_backups(project: &Project, out: &mut DiagnosticSink) {
                 matches!(it.kind, Ok(VolumeKind::Ephemeral { .. } | VolumeKind::Nfs { .. }))
             }) {
                 out.error(refuse(
-                    format!("a backup of the volume `{name}`, which isn't persistent"),
+                    format!("the volume `{name}` isn't persistent, so it can't be backed up"),
                     "remove `backup`",
                 ));
             } else if workload.service().is_none() {
                 let hint = "move `backup` to a service that shares the volume, or run `mill volume backup`";
-                out.error(refuse(format!("a backup of the volume `{name}` in a task"), hint));
+                out.error(refuse(format!("a task can't schedule backups of the volume `{name}`"), hint));
             } else if let Some(other) = first.insert(name, backup.span) {
                 let finding = refuse(
-                    format!("a second backup of the volume `{name}`"),
+                    format!("the volume `{name}` has more than one `backup`"),
                     "keep the one at the service in which `before` runs",
                 );
                 out.error(finding.see(other, "first given here"));
@@ -121,11 +121,13 @@ fn check_directories(project: &Project, out: &mut DiagnosticSink) {
             let refuse = |message: String| RawDiagnostic::new(Code::VolumeKind, name.span, message);
             let (first_source, first_span) = *first.entry(&name.value).or_insert((Some(source), name.span));
             if first_source != Some(source) {
-                let finding = refuse(format!("the name `{}` stands for two volumes", name.value));
+                let finding = refuse(format!("the name `{}` is used for two volumes", name.value));
                 out.error(finding.hint("rename one of them").see(first_span, "the other one"));
             } else if workload.service().is_some_and(|service| service.per_node) {
-                let finding =
-                    refuse(format!("the volume `{}` would be a directory on every node", name.value));
+                let finding = refuse(format!(
+                    "the volume `{}` would be a separate directory on every node",
+                    name.value
+                ));
                 out.error(finding.hint("remove `volume`, or run the service on one node"));
             }
         }
@@ -149,7 +151,7 @@ fn check_service(workload: &Workload, volume: &Volume, out: &mut DiagnosticSink)
         .as_ref()
         .filter(|order| order.value == UpdateOrder::StartFirst && !volume.shared);
     if let Some(order) = order {
-        let message = format!("start-first with the persistent volume `{}`", volume.name.value);
+        let message = format!("start-first conflicts with the persistent volume `{}`", volume.name.value);
         let finding = RawDiagnostic::new(Code::VolumeStartFirst, order.span, message);
         out.error(finding.hint("remove `order`: stop-first is implied").see(volume.name.span, "the volume"));
     }

@@ -81,8 +81,11 @@ impl Parser<'_, '_> {
             return;
         };
         if !matches!(node.entries.as_slice(), [Entry { value: Value::Number(number), .. }] if number == "2") {
-            let finding =
-                RawDiagnostic::new(Code::OldVersion, node.span, "this file says that it isn't KDL 2");
+            let finding = RawDiagnostic::new(
+                Code::OldVersion,
+                node.span,
+                "this file declares a KDL version other than 2",
+            );
             self.complain(finding.hint("write it in KDL 2, or remove this line if it is"));
         }
     }

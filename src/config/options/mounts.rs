@@ -50,7 +50,8 @@ fn read_directory(
 ) -> Result<Option<Directory>, ErrorGuaranteed> {
     let Some(field) = fields.one("volume") else {
         let Some(backup) = fields.one("backup") else { return Ok(None) };
-        let finding = RawDiagnostic::new(Code::VolumeKind, backup.span, "a backup of a mount without a name");
+        let finding =
+            RawDiagnostic::new(Code::VolumeKind, backup.span, "a mount needs a volume name to be backed up");
         return Err(out.error(finding.hint("name it: `volume=\"uploads\"`")));
     };
     let text = values::text(field, out)?;

@@ -118,8 +118,8 @@ pub(super) fn ulimit(name: &Text, value: &Text, out: &mut DiagnosticSink) -> Res
             name.span,
             format!("Linux has no limit {}", quote(&name.value)),
         );
-        let hint =
-            did_you_mean(&name.value, ULIMITS).unwrap_or_else(|| format!("it has {}", ULIMITS.join(", ")));
+        let hint = did_you_mean(&name.value, ULIMITS)
+            .unwrap_or_else(|| format!("expected one of: {}", ULIMITS.join(", ")));
         return Err(out.error(finding.hint(hint)));
     }
     let limit = |text: &str| match text {

@@ -221,7 +221,7 @@ fn port_name(field: &Field<'_>, entry: &Entry, out: &mut DiagnosticSink) -> Read
             format!("{} isn't a valid port name", quote(&text.value)),
         );
         let finding =
-            finding.because("a port without a name is called by its number, so a name needs a letter");
+            finding.because("an unnamed port is identified by its number, so a name must contain a letter");
         return Err(out.error(finding.hint("for example `port \"metrics\" 9090`")));
     }
     Ok(name)

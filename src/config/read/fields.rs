@@ -110,7 +110,7 @@ impl<'a> Fields<'a> {
             out.error(finding);
             return;
         }
-        let all = || format!("it has {}", reference::names(self.known).join(", "));
+        let all = || format!("expected one of: {}", reference::names(self.known).join(", "));
         out.error(finding.hint(reference::suggest(name, self.known).unwrap_or_else(all)));
     }
 
@@ -203,7 +203,7 @@ impl<'a> Field<'a> {
 
     fn refuse_block(&self, out: &mut DiagnosticSink) {
         if let Some(block) = self.node.and_then(|node| node.block.as_ref()) {
-            let message = format!("`{}` has no block", self.known.name);
+            let message = format!("`{}` doesn't take a block", self.known.name);
             out.error(RawDiagnostic::new(Code::UnexpectedBlock, block.span, message).hint(self.example()));
         }
     }

@@ -106,11 +106,8 @@ fn one_probe(
 ) -> Result<Probe, ErrorGuaranteed> {
     if matches!(field.known.name, "exec" | "image") {
         if let Some(port) = fields.one("port") {
-            let finding = RawDiagnostic::new(
-                Code::UnexpectedProperty,
-                port.span,
-                "a port for a check that runs a program",
-            );
+            let finding =
+                RawDiagnostic::new(Code::UnexpectedProperty, port.span, "a command check can't have a port");
             let finding = finding.because("the command runs inside the container and doesn't use `port`");
             out.error(finding.hint("remove `port`"));
         }

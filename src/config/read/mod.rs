@@ -63,7 +63,10 @@ fn project_name(
         let message = match directory {
             "" => "the project has no name".to_owned(),
             directory => {
-                format!("the project has no name, and the directory {} gives none", quote(directory))
+                format!(
+                    "the project has no name, and none can be derived from the directory {}",
+                    quote(directory)
+                )
             }
         };
         let finding = RawDiagnostic::new(Code::NoProjectName, fields.span, message);

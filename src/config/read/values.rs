@@ -86,7 +86,7 @@ pub(crate) fn plain<'a>(
         return Err(out.error(RawDiagnostic::new(Code::EmptyText, entry.span, message).hint(field.example())));
     }
     if let Some(at) = text.value.find("${") {
-        let message = format!("a reference in `{}`", field.known.name);
+        let message = format!("references aren't allowed in `{}`", field.known.name);
         let span = text.place_of(at, text.value.len() - at);
         return Err(
             out.error(RawDiagnostic::new(Code::ReferenceHere, span, message).hint("write the value itself"))
@@ -170,7 +170,7 @@ pub(crate) fn out_of_range<T: Display>(
     out: &mut DiagnosticSink,
 ) -> ErrorGuaranteed {
     let message = format!("`{}` is out of range", field.known.name);
-    let reason = format!("it is at least {least} and at most {most}");
+    let reason = format!("it must be at least {least} and at most {most}");
     out.error(RawDiagnostic::new(Code::OutOfRange, entry.span, message).because(reason).hint(field.example()))
 }
 
@@ -240,7 +240,7 @@ pub(crate) fn size(field: &Field<'_>, least: u64, out: &mut DiagnosticSink) -> R
                 entry.span,
                 format!("`{}` is too small", field.known.name),
             );
-            let reason = format!("it is at least {}", Bytes(least));
+            let reason = format!("it must be at least {}", Bytes(least));
             Err(out.error(finding.because(reason).hint(field.example())))
         }
     }

@@ -16,7 +16,7 @@ pub(crate) fn read(text: &Spanned<String>, out: &mut DiagnosticSink) -> Read<u32
     };
     match bits {
         Some(bits) if bits & 0o444 != 0 => Ok(Spanned::new(bits, text.span)),
-        Some(_) => Err(out.error(refuse(format!("with the mode {} it can't be read", quote(&text.value))))),
+        Some(_) => Err(out.error(refuse(format!("the mode {} doesn't allow reading", quote(&text.value))))),
         None => Err(out.error(refuse(format!("{} isn't a valid file mode", quote(&text.value))))),
     }
 }

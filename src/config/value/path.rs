@@ -23,7 +23,7 @@ pub(crate) fn read(text: Spanned<String>, out: &mut DiagnosticSink) -> Read<Stri
     }
     if path.len() > limits::PATH_BYTES_MAX {
         let reason = format!("the kernel takes paths of at most {} bytes", limits::PATH_BYTES_MAX);
-        return Err(out.error(refuse(format!("a path of {} bytes", path.len())).because(reason)));
+        return Err(out.error(refuse(format!("the path is too long ({} bytes)", path.len())).because(reason)));
     }
     Ok(text)
 }
@@ -32,7 +32,7 @@ pub(crate) fn read(text: Spanned<String>, out: &mut DiagnosticSink) -> Read<Stri
 pub(crate) fn read_mount(text: Spanned<String>, out: &mut DiagnosticSink) -> Read<String> {
     let path = read(text, out)?;
     if tidy(&path.value).is_empty() {
-        let finding = RawDiagnostic::new(Code::BadPath, path.span, "a mount at `/`");
+        let finding = RawDiagnostic::new(Code::BadPath, path.span, "`/` can't be a mount point");
         let finding = finding.because("it would hide everything in the image");
         return Err(out.error(finding.hint("mount it at a directory: \"/data\"")));
     }

@@ -67,7 +67,7 @@ pub(crate) fn read_zone(name: Spanned<String>, out: &mut DiagnosticSink) -> Read
         name.span,
         format!("{} isn't a valid time zone", quote(&name.value)),
     );
-    let finding = finding.because("a time zone has its name in the IANA database");
+    let finding = finding.because("expected a name from the IANA time zone database");
     Err(out.error(finding.hint("for example \"Europe/Berlin\"; `timedatectl list-timezones` lists them")))
 }
 

@@ -145,7 +145,8 @@ pub fn apply(
     size: u64,
     mut layer: impl Write,
 ) -> io::Result<()> {
-    let invalid = || io::Error::new(io::ErrorKind::InvalidData, "the delta doesn't fit its base or its size");
+    let invalid =
+        || io::Error::new(io::ErrorKind::InvalidData, "the delta doesn't match its base or its size");
     let mut delta = BufReader::new(GzDecoder::new(delta));
     let mut left = size;
     let mut kind = [0];

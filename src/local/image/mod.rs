@@ -47,7 +47,7 @@ pub struct LocalImage {
 
 #[derive(Debug, Error)]
 pub enum ArchiveError {
-    #[error("it can't be read as an archive of an image")]
+    #[error("it can't be read as an image archive")]
     Unreadable(#[from] io::Error),
     #[error("it has no `{0}`")]
     Missing(String),
@@ -55,11 +55,11 @@ pub enum ArchiveError {
     Malformed { name: String, source: serde_json::Error },
     #[error("it has {0} images, not one")]
     Count(usize),
-    #[error("it has {0} layers, more than can be stacked")]
+    #[error("it has too many layers ({0})")]
     Layers(usize),
     #[error("its config lists {listed} layers, but it has {found}")]
     LayerCount { listed: usize, found: usize },
-    #[error("it is made for {found}, and the cluster's nodes are {wanted}")]
+    #[error("it is built for {found}, and the cluster's nodes are {wanted}")]
     Platform { found: String, wanted: String },
     #[error("it lists an image for {0}, but lacks its data")]
     Incomplete(String),
@@ -239,7 +239,7 @@ impl Read for Extent {
         let most = usize::try_from(self.size).unwrap_or(usize::MAX).min(buffer.len());
         let count = read_at(&self.file, buffer.split_at_mut(most).0, self.start)?;
         if count == 0 && most > 0 {
-            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the archive is cut off"));
+            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the archive is truncated"));
         }
         self.start += count as u64;
         self.size -= count as u64;
@@ -254,7 +254,7 @@ fn list(file: &Arc<File>) -> io::Result<BTreeMap<PathBuf, Extent>> {
     for entry in tar::Archive::new(&**file).entries_with_seek()? {
         // Its message would quote the bytes of a file that is no archive.
         let entry =
-            entry.map_err(|error| io::Error::new(error.kind(), "it is no tar file, or is cut off"))?;
+            entry.map_err(|error| io::Error::new(error.kind(), "it isn't a tar archive, or is truncated"))?;
         let path = clean(&entry.path()?);
         match entry.link_name()? {
             Some(target) if entry.header().entry_type().is_symlink() => {
@@ -262,7 +262,7 @@ fn list(file: &Arc<File>) -> io::Result<BTreeMap<PathBuf, Extent>> {
             }
             Some(target) => links.push((clean(&target), path)),
             None if entry.raw_file_position().saturating_add(entry.size()) > length => {
-                return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the archive is cut off"));
+                return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the archive is truncated"));
             }
             None => {
                 _ = members.insert(

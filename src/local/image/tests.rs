@@ -103,7 +103,7 @@ fn archive_of_several_platforms_gives_the_image_that_all_nodes_run() {
     assert_eq!(refusal("linux/s390x"), "it lists an image for linux/s390x, but lacks its data");
     assert_eq!(
         refusal("linux/riscv64"),
-        "it is made for linux/amd64, linux/arm64, linux/s390x, and the cluster's nodes are linux/riscv64"
+        "it is built for linux/amd64, linux/arm64, linux/s390x, and the cluster's nodes are linux/riscv64"
     );
 }
 
@@ -112,8 +112,8 @@ fn file_that_is_no_single_image_is_refused_with_the_reason() {
     let whole = of_docker();
     let cut = whole.windows(5).position(|bytes| bytes == b"files").unwrap() + 2;
     for (bytes, reason) in [
-        (vec![b'x'; 2000], "no tar file"),
-        (whole[..cut].to_vec(), "cut off"),
+        (vec![b'x'; 2000], "isn't a tar archive"),
+        (whole[..cut].to_vec(), "truncated"),
         (archive(&[("etc/passwd", "root")]), "no `index.json`"),
         (archive(&[("manifest.json", "[]")]), "0 images"),
         (archive(&[("manifest.json", "{")]), "`manifest.json` can't be read"),

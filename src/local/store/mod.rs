@@ -141,7 +141,7 @@ pub enum Damage {
 pub enum StoreError {
     #[error("there is no repository at {location}")]
     Missing { location: String },
-    #[error("another passphrase opens the repository")]
+    #[error("wrong passphrase for the repository")]
     Passphrase,
     #[error(
         "the repository has no intact key file, so its passphrase can't open it. While the cluster runs, `mill backup store set` with the same location writes a new one"

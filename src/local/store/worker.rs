@@ -44,7 +44,7 @@ pub struct StoreWorkers {
 impl Stores for StoreWorkers {
     async fn run(&self, request: StoreRequest, done: Arc<AtomicU64>) -> Result<StoreAnswer, StoreError> {
         let failed = |error: std::io::Error| {
-            StoreError::failed(format_args!("the process for the store fails: {error}"))
+            StoreError::failed(format_args!("the backup store process failed: {error}"))
         };
         // That is this very version, also after the package was upgraded.
         let mut command = Command::new("/proc/self/exe");
@@ -69,7 +69,7 @@ impl Stores for StoreWorkers {
             else {
                 let status = child.wait().await.map_err(failed)?;
                 return Err(StoreError::failed(format_args!(
-                    "the process for the store has ended with {status}"
+                    "the backup store process exited with {status}"
                 )));
             };
             match serde_json::from_str(&line).map_err(StoreError::failed)? {

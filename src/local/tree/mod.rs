@@ -108,7 +108,7 @@ pub fn at(path: &Path) -> impl FnOnce(io::Error) -> io::Error {
 fn relative(path: &Path) -> io::Result<PathBuf> {
     let wrong = |why: String| Err(io::Error::new(io::ErrorKind::InvalidData, why));
     if path.components().any(|part| part == Component::ParentDir) {
-        return wrong("a path with `..` could lead outside".to_owned());
+        return wrong("a path with `..` could escape the destination directory".to_owned());
     }
     let names = path.components().filter(|part| matches!(part, Component::Normal(_)));
     match names.clone().count() > VOLUME_COPY_DEPTH_MAX + 1 {

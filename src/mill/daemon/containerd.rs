@@ -41,10 +41,11 @@ async fn own(config: &NodeConfig, timings: &Arc<Timings>) -> Result<ContainerdSe
     let running = ManagedContainerd::ensure(&own, Arc::clone(timings)).await.map_err(|error| {
         let hint = match &error {
             OwnError::Foreign { pid, .. } => format!(
-                "`mill clean --own-containerd --data-dir DIR` with its home's directory removes it with all it has; so \
-                 does `kill {pid}` alone if it has nothing"
+                "remove that containerd and its data with `mill clean --own-containerd --data-dir DIR`, \
+                 using its data directory; if it is empty, `kill {pid}` is enough"
             ),
-            _ => "`mill doctor` says what is missing; `apt-get install containerd runc` brings both".to_owned(),
+            _ => "`mill doctor` says what is missing; `apt-get install containerd runc` installs both"
+                .to_owned(),
         };
         failed("containerd can't be started").because(error_chain(&error)).hint(hint)
     })?;

@@ -38,10 +38,10 @@ pub(super) async fn if_system_stops(tree: &ActorTree<node::Msg>, manager: &Servi
         info!("stopping; containers keep running");
         return;
     }
-    info!("the machine shuts down; stopping its containers");
+    info!("the machine is shutting down; stopping its containers");
     manager.tell(&NotifyState::ExtendTimeout(SHUTDOWN_TIMEOUT));
     if let Err(error) = tree.root().ask(SHUTDOWN_TIMEOUT, node::Msg::Halt).await {
-        warn!(%error, "some containers are left to `mill halt`");
+        warn!(%error, "failed to stop some containers; `mill halt` stops them");
     }
 }
 
@@ -92,7 +92,7 @@ async fn stop(containers: &impl Containers, entry: &RecordEntry) -> Result<(), C
         match timeout(grace, containers.wait(name)).await {
             Ok(_) => info!(container = %name, "a container has ended"),
             Err(_) => {
-                warn!(container = %name, ?grace, "a container hasn't ended within its grace, and is killed");
+                warn!(container = %name, ?grace, "a container didn't stop within its grace period; killing it");
             }
         }
         containers.remove(name).await?;

@@ -98,7 +98,7 @@ async fn run_node(config: &NodeConfig, dev: bool) -> Result<Exit, CliError> {
     let published = args.published.clone();
     choose_mapping(args.outside.drivers.datapath()).await;
     let tree = node::start_on_host(args, Arc::clone(&timings)).await.map_err(|error| {
-        failed("the daemon can't be started").source(&error).hint("`mill doctor` looks for the cause")
+        failed("the daemon can't be started").source(&error).hint("run `mill doctor` to find the cause")
     })?;
     let manager = ServiceManager::found();
     let introspect = tree.introspect();
@@ -171,7 +171,8 @@ struct Signals {
 
 impl Signals {
     fn hook() -> Result<Self, CliError> {
-        let hook = |kind| signal(kind).map_err(|error| failed("signals can't be received").source(&error));
+        let hook =
+            |kind| signal(kind).map_err(|error| failed("failed to install signal handlers").source(&error));
         Ok(Self { terminate: hook(SignalKind::terminate())?, interrupt: hook(SignalKind::interrupt())? })
     }
 
@@ -200,8 +201,8 @@ fn arguments(
 ) -> Result<node::Args<HostNodeDrivers>, CliError> {
     let socket = found.socket.clone();
     let drivers = drivers(config, found.socket, timings)?;
-    let capacity =
-        host::capacity().map_err(|error| failed("this machine can't be looked at").source(&error))?;
+    let capacity = host::capacity()
+        .map_err(|error| failed("failed to detect this machine's capacity").source(&error))?;
     let settings = node::Settings {
         name: config.name.clone(),
         advertise: config.advertise.unwrap_or_else(host::default_address),
@@ -264,7 +265,7 @@ fn drivers(config: &NodeConfig, socket: PathBuf, timings: &Arc<Timings>) -> Resu
     HostDrivers::new(&config.data_dir, &runtime, config.registries.clone(), seal, timings).map_err(|error| {
         failed("containers can't be run on this machine")
             .source(&error)
-            .hint("`mill doctor` looks for the cause")
+            .hint("run `mill doctor` to find the cause")
     })
 }
 
@@ -318,7 +319,7 @@ fn plane(config: &NodeConfig) -> Result<Starter, CliError> {
     arguments.extend(["--plane-socket".into(), config.plane_socket.clone().into()]);
     DetachedProcess::myself(arguments, config.data_dir.join("plane.log"))
         .map(Starter::Here)
-        .map_err(|error| failed("the plane can't be started").source(&error))
+        .map_err(|error| failed("failed to start the data plane").source(&error))
 }
 
 /// Returns the directory for state that doesn't survive a reboot. It is beside the control socket.
@@ -382,8 +383,8 @@ fn status(published: &PublishedState) -> String {
 fn welcome(config: &NodeConfig) {
     if std::io::stderr().is_terminal() {
         mill_cli::say(&format!(
-            "mill dev runs here; Ctrl-C ends it, containers go on\n\
-             next, in another terminal: MILL_SOCKET={} mill deploy -f hello.kdl",
+            "mill dev is running; Ctrl-C stops it, containers keep running\nnext, in another \
+             terminal: MILL_SOCKET={} mill deploy -f hello.kdl",
             config.socket.display()
         ));
     }

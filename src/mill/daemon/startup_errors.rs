@@ -33,7 +33,7 @@ const DISK_FULL: Bytes = Bytes(1 << 20);
 fn lost(data: &Path) -> String {
     let data = data.display();
     format!(
-        "bring it back from a backup; a node that can do without begins anew after `mill clean --data --data-dir {data}`"
+        "restore the data from a backup; if the node doesn't need it, reset the node with `mill clean --data --data-dir {data}`"
     )
 }
 
@@ -42,7 +42,7 @@ pub(super) fn root() -> Result<(), CliError> {
     match host::is_root() {
         true => Ok(()),
         false => Err(failed("a daemon needs root")
-            .because("it makes containers, cgroups and mounts, and this user may not")
+            .because("this user isn't allowed to create containers, cgroups and mounts")
             .hint("try again with sudo")),
     }
 }
@@ -53,13 +53,13 @@ pub(super) fn home(error: &NodeDirectoryError, data: &Path) -> CliError {
         NodeDirectoryError::Locked { path } => return taken(&path.join("lock")).because(error.to_string()),
         NodeDirectoryError::Exposed { path, .. } => {
             format!(
-                "`chmod 600 {}` if you know that it wasn't read; else the node must begin anew",
+                "run `chmod 600 {}` if you know that no other user has read it; otherwise reset the node",
                 path.display()
             )
         }
         NodeDirectoryError::Foreign { path, .. } => {
             format!(
-                "`chown root: {}` if you know that no other user has read it; else the node must begin anew",
+                "run `chown root: {}` if you know that no other user has read it; otherwise reset the node",
                 path.display()
             )
         }
@@ -75,7 +75,7 @@ pub(super) fn home(error: &NodeDirectoryError, data: &Path) -> CliError {
 fn hint_for(kind: io::ErrorKind) -> String {
     let hint = match kind {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-            "make room, or put the data elsewhere: `--data-dir DIR`"
+            "free up disk space, or put the data elsewhere: `--data-dir DIR`"
         }
         io::ErrorKind::ReadOnlyFilesystem => "mount it writable, or put the data elsewhere: `--data-dir DIR`",
         io::ErrorKind::NotADirectory | io::ErrorKind::AlreadyExists => {
@@ -84,21 +84,21 @@ fn hint_for(kind: io::ErrorKind) -> String {
         io::ErrorKind::PermissionDenied => {
             "check its permissions: root must be able to write it; or use `--data-dir DIR`"
         }
-        _ => "`mill doctor` looks for the cause; `--data-dir DIR` puts the data elsewhere",
+        _ => "run `mill doctor` to find the cause, or put the data elsewhere: `--data-dir DIR`",
     };
     hint.to_owned()
 }
 
 /// Another daemon has what this one needs: the lock at `path`; named if it can be seen.
 fn taken(path: &Path) -> CliError {
-    let error = failed("another daemon lives on this machine");
+    let error = failed("another daemon is running on this machine");
     let Ok(Some(owner)) = clean_up::holder(path) else {
         return error
             .because(format!("another process holds {}", path.display()))
-            .hint("`mill status` asks it");
+            .hint("`mill status` shows its state");
     };
-    let kill = owner.pid.map(|pid| format!("; `kill {pid}` ends it")).unwrap_or_default();
-    error.because(format!("{owner} runs")).hint(format!("`mill status` asks it{kill}"))
+    let kill = owner.pid.map(|pid| format!("; `kill {pid}` stops it")).unwrap_or_default();
+    error.because(format!("{owner} runs")).hint(format!("`mill status` shows its state{kill}"))
 }
 
 /// Attempts for a moment to get what another may hold: see [`Timings::lock_patience`].
@@ -139,8 +139,8 @@ pub(super) async fn claim(config: &NodeConfig, timings: &Timings) -> Result<Lock
         None => taken(&path)
             .because(format!("both would keep their containers in the cgroup {}", all.parent()))
             .hint(
-                "end the other first; two on one machine need a `--cgroup-parent`, sockets, a port and a containerd \
-                 each",
+                "stop the other daemon first; each daemon on a machine needs its own `--cgroup-parent`, \
+                 sockets, port and containerd",
             ),
     })
 }
@@ -152,10 +152,10 @@ pub(super) async fn containerd(socket: &Path, timings: &Timings) -> Result<Lock,
     patiently(timings, || Lock::take(&path), is_taken).await.map_err(|error| match error {
         ProcessError::Locked { .. } => taken(&path)
             .because(format!("both would keep their containers in the containerd at {}", socket.display()))
-            .hint("end the other first, or give this one another: `--containerd own`"),
-        error => failed("containerd can't be taken").source(&error).hint(
-            "a lock is kept beside its socket: is that directory writable? `--containerd own` needs none of it",
-        ),
+            .hint("stop the other daemon first, or use a separate containerd: `--containerd own`"),
+        error => failed("failed to lock containerd")
+            .source(&error)
+            .hint("check that the directory of containerd's socket is writable, or use `--containerd own`"),
     })
 }
 
@@ -163,17 +163,18 @@ pub(super) async fn containerd(socket: &Path, timings: &Timings) -> Result<Lock,
 pub(super) fn plane(config: &NodeConfig) -> Result<(), CliError> {
     let Some(owner) = clean_up::listener(&config.plane_socket) else { return Ok(()) };
     let lock = config.data_dir.join("plane/lock");
-    let ours = clean_up::holder(&lock).map_err(|error| failed("the plane can't be found").source(&error))?;
+    let ours =
+        clean_up::holder(&lock).map_err(|error| failed("failed to find the data plane").source(&error))?;
     if ours.is_some_and(|ours| ours.pid.is_none() || ours.pid == owner.pid) {
         return Ok(());
     }
     let (socket, data) = (config.plane_socket.display(), config.data_dir.display());
-    let kill = owner.pid.map(|pid| format!("`kill {pid}`")).unwrap_or_else(|| "ending it".to_owned());
-    Err(failed("another home's containers are on this machine")
-        .because(format!("{owner} answers at {socket}, and this daemon's data is in {data}"))
+    let kill = owner.pid.map(|pid| format!("`kill {pid}`")).unwrap_or_else(|| "stop it".to_owned());
+    Err(failed("this machine has containers from another data directory")
+        .because(format!("{owner} listens on {socket}, and this daemon's data is in {data}"))
         .hint(format!(
-            "start the daemon of its data directory and `mill undeploy` what runs; or {kill} and `mill clean` with that \
-             `--data-dir`"
+            "start the daemon with that data directory and `mill undeploy` its projects; or {kill} \
+             and run `mill clean` with that `--data-dir`"
         )))
 }
 
@@ -190,7 +191,7 @@ pub(super) fn end_plane(config: &NodeConfig) {
 /// Checks that the API can listen on its address.
 pub(super) async fn port(listen: SocketAddr) -> Result<(), CliError> {
     let Err(error) = TcpListener::bind(listen) else { return Ok(()) };
-    let refused = failed("the API can't be listened for");
+    let refused = failed("failed to open the API port");
     Err(match error.kind() {
         io::ErrorKind::AddrInUse => {
             let found = ProcSockets::default().listeners(&PortFilter::Ports([listen.port()].into())).await;
@@ -202,7 +203,7 @@ pub(super) async fn port(listen: SocketAddr) -> Result<(), CliError> {
         }
         io::ErrorKind::AddrNotAvailable => refused
             .because(format!("this machine has no address {}", listen.ip()))
-            .hint("`ip address` lists those that it has; `--listen ADDRESS:PORT` takes one of them"),
+            .hint("pass an address from `ip address` to `--listen ADDRESS:PORT`"),
         _ => refused
             .because(format!("failed to listen on {listen}"))
             .source(&error)
@@ -252,9 +253,9 @@ fn state(tree: &ActorInfo) -> Option<Result<(), String>> {
 /// Explains the cause of a daemon's crash, and what to do. The daemon has ended, so its directory is free.
 pub(super) fn explain(reason: String, config: &NodeConfig, was_member: bool) -> CliError {
     let data = &config.data_dir;
-    let error = failed("the daemon can't go on").because(reason);
+    let error = failed("the daemon can't continue").because(reason);
     if let Some(mend) = log_trouble(data, was_member) {
-        return error.because(format!("the log is in {}", data.join("raft").display())).hint(mend);
+        return error.because(format!("the Raft log is in {}", data.join("raft").display())).hint(mend);
     }
     if let Err(reason) = host::writable(data) {
         return error.because(format!("{} can't be written", data.display())).hint(hint_for(reason.kind()));
@@ -263,7 +264,7 @@ pub(super) fn explain(reason: String, config: &NodeConfig, was_member: bool) -> 
         Some(disk) if disk.free < DISK_FULL => error
             .because(format!("the disk that holds {} is full", data.display()))
             .hint(hint_for(io::ErrorKind::StorageFull)),
-        _ => error.hint("`mill doctor` looks for the cause; `mill daemon --log debug` says more"),
+        _ => error.hint("run `mill doctor` to find the cause, or `mill daemon --log debug` for details"),
     }
 }
 
@@ -285,7 +286,7 @@ fn log_trouble(data: &Path, was_member: bool) -> Option<String> {
     match recover(&LogFiles(&opened), mill_wal::Limits::default()) {
         Ok(Recovery::Empty) => was_member.then(|| lost(data)),
         Ok(Recovery::Log(_)) => None,
-        Err(WalError::Read { .. }) => Some("does the disk work? `dmesg` may say more".to_owned()),
+        Err(WalError::Read { .. }) => Some("check `dmesg` for disk errors".to_owned()),
         Err(WalError::Version { .. }) => {
             Some("start the version of Mill that wrote it, or a later one".to_owned())
         }
@@ -316,7 +317,7 @@ mod tests {
             (io("create", io::ErrorKind::PermissionDenied), "check its permissions"),
             (io("create", io::ErrorKind::ReadOnlyFilesystem), "mount it writable"),
             (io("create", io::ErrorKind::NotADirectory), "a file is in the way"),
-            (io("write", io::ErrorKind::StorageFull), "make room"),
+            (io("write", io::ErrorKind::StorageFull), "free up disk space"),
             (io("read", io::ErrorKind::NotFound), "from a backup"),
             (io("open", io::ErrorKind::Interrupted), "mill doctor"),
             (NodeDirectoryError::Exposed { path: "/d/keys/k".into(), mode: 0o644 }, "chmod 600 /d/keys/k"),
@@ -328,7 +329,7 @@ mod tests {
             assert!(told.hint.as_ref().unwrap().contains(hint), "{told:?}");
         }
         let locked = home(&NodeDirectoryError::Locked { path: "/d".into() }, Path::new("/d"));
-        assert_eq!(locked.message, "another daemon lives on this machine");
+        assert_eq!(locked.message, "another daemon is running on this machine");
     }
 
     #[tokio::test(start_paused = true)]
@@ -338,7 +339,7 @@ mod tests {
         let theirs = NodeDirectory::open(&data).unwrap();
         let begun = Instant::now();
         let refused = open(&data, &timings).await.unwrap_err();
-        assert_eq!(refused.message, "another daemon lives on this machine");
+        assert_eq!(refused.message, "another daemon is running on this machine");
         assert!(begun.elapsed() >= timings.lock_patience);
         let going = async {
             tokio::time::advance(timings.lock_patience / 2).await;

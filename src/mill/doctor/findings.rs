@@ -95,7 +95,7 @@ fn program(check: Check, said: Option<&Result<String, String>>, min: (u64, u64))
         Some(_) => Finding::fail(check, said, format!("upgrade to {}.{} or later", min.0, min.1)),
         None => Finding::warn(
             check,
-            format!("{said}: no version in it"),
+            format!("{said}: no version number found"),
             format!("{}.{} or later is needed", min.0, min.1),
         ),
     }
@@ -149,8 +149,8 @@ fn disk(disk: Option<&Disk>) -> Finding {
     let Some(disk) = disk else {
         return Finding::warn(
             Check::Disk,
-            "it can't be measured",
-            "does the data directory's parent exist, and may you read it?",
+            "free space can't be measured",
+            "check that the data directory's parent exists and is readable",
         );
     };
     let what = format!("{} of {} free at {}", memory(disk.free), memory(disk.size), disk.path.display());

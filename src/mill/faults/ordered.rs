@@ -30,7 +30,7 @@ impl Faults {
         if let Some(socket) = &self.socket {
             match self.listen(socket) {
                 Ok(listener) => serve(&listener, tree).await,
-                Err(error) => tracing::error!(%error, "no faults can be ordered"),
+                Err(error) => tracing::error!(%error, "fault injection is unavailable"),
             }
         }
         std::future::pending::<()>().await;
@@ -40,7 +40,7 @@ impl Faults {
         let listener = listen(socket)?;
         tracing::warn!(
             socket = %socket.display(),
-            "faults may be ordered here: {VARIABLE} is set, which is for tests alone"
+            "fault injection is enabled: {VARIABLE} is set, which is only for tests"
         );
         Ok(listener)
     }
@@ -52,7 +52,7 @@ async fn serve(listener: &UnixListener, tree: &Introspect) {
         if let Ok((connection, _)) = listener.accept().await
             && let Err(error) = follow(connection, tree).await
         {
-            tracing::warn!(%error, "an order for a fault was lost");
+            tracing::warn!(%error, "a fault injection request failed");
         }
     }
 }

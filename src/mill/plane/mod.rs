@@ -55,7 +55,7 @@ pub(crate) fn run(config: &PlaneConfig) -> Result<Exit, CliError> {
     let (launch, Inheritance { sockets, watchdog }) = match Launch::found() {
         None => (None, Inheritance { sockets: stored, watchdog: manager.watchdog() }),
         Some((launch, Ok(inheritance))) => (Some(launch), inheritance),
-        Some((_, Err(error))) => return Err(failed("the running plane hasn't made room").source(&error)),
+        Some((_, Err(error))) => return Err(failed("the running data plane didn't hand over").source(&error)),
     };
     let (timings, sockets) = (Arc::new(Timings::default()), SocketStore::new(pipes.clone(), sockets));
     let seal = ClusterSeal::of_home(&config.data_dir).with_memory(&config.socket);
@@ -74,17 +74,19 @@ impl Process<'_> {
     async fn live(&self, launch: Option<Launch>) -> Result<Exit, CliError> {
         let Self { timings, manager, .. } = self;
         let terminate = signal(SignalKind::terminate());
-        let mut terminate = terminate.map_err(|error| failed("signals can't be received").source(&error))?;
+        let mut terminate =
+            terminate.map_err(|error| failed("failed to install signal handlers").source(&error))?;
         let tree = self.start().await?;
         let path = handover::socket_beside(&self.config.socket);
         let replacement = handover::listen(&path, &self.sockets, manager, timings.accept_rest);
-        let replacement = replacement.map_err(|error| failed("the plane can't be started").source(&error))?;
+        let replacement =
+            replacement.map_err(|error| failed("failed to start the data plane").source(&error))?;
         manager.tell(&NotifyState::Ready);
         if let Some(launch) = launch {
             launch.confirm();
         }
         let introspect = tree.introspect();
-        let status = || format!("pipes and sockets held beyond its end: {}", self.pipes.names().len());
+        let status = || format!("pipes and sockets kept across restarts: {}", self.pipes.names().len());
         let replacement = tokio::select! {
             _ = terminate.recv() => None,
             replacement = replacement => Some(replacement),
@@ -92,7 +94,7 @@ impl Process<'_> {
             () = service_notify::notify_service_manager(manager, &introspect, &ROOMS, timings, status) => None,
             never = memory::give_back(timings.memory_given_back_every) => match never {},
             ended = tree.ended() => match ended {
-                TreeEnd::GaveUp { error } => return Err(failed("the plane gave up").because(error)),
+                TreeEnd::GaveUp { error } => return Err(failed("the data plane failed").because(error)),
                 TreeEnd::Stopped => None,
             }
         };
@@ -128,9 +130,9 @@ impl Process<'_> {
         let started =
             plane::start(place, logs, TunnelMesh::new(data), self.ingress.clone(), Arc::clone(&self.timings));
         started.await.map_err(|error| {
-            failed("the plane can't be started").source(&error).hint(
-                "if one runs already, all is well: the daemon finds it, and you needn't start it by hand",
-            )
+            failed("failed to start the data plane")
+                .source(&error)
+                .hint("if a data plane is already running, the daemon uses it; you don't need to start one")
         })
     }
 
@@ -159,10 +161,10 @@ impl Process<'_> {
         self.pipes.keep_only(|_| false);
         if let Err(error) = replacement.complete(&self.sockets, &self.manager) {
             self.answer_visitors().await;
-            return Err(failed("no plane has taken this one's place").source(&error));
+            return Err(failed("no new data plane took over").source(&error));
         }
         self.sockets.release();
-        info!("another plane has taken over; this one ends with its last connection");
+        info!("a new data plane has taken over; exiting after the last connection closes");
         tokio::select! {
             _ = timeout(self.timings.visitors_kept, self.ingress.until_deserted()) => {}
             _ = terminate.recv() => self.answer_visitors().await,
@@ -172,7 +174,7 @@ impl Process<'_> {
 
     async fn answer_visitors(&self) {
         if timeout(self.timings.visitors_answered_deadline, self.ingress.until_answered()).await.is_err() {
-            warn!("the plane ends with open requests");
+            warn!("the data plane is exiting with requests in flight");
         }
     }
 }

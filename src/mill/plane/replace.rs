@@ -14,17 +14,17 @@ use crate::settings::PlaneConfig;
 
 /// Returns when the new plane serves. It goes on in the background.
 pub(super) fn run(config: &PlaneConfig) -> Result<Exit, CliError> {
-    let not_replaced = || failed("the plane can't be replaced");
+    let not_replaced = || failed("failed to replace the data plane");
     let (manager, log) = (ServiceManager::found(), config.data_dir.join("plane.log"));
     let Some(before) = listener(&config.socket) else {
         let hint = "start the daemon, or `systemctl start mill-plane`";
         return Err(not_replaced()
-            .because(format!("none answers at {}", config.socket.display()))
+            .because(format!("no data plane is listening on {}", config.socket.display()))
             .hint(hint));
     };
     // A plane with another directory would take the ports, and serve nothing there.
     if clean_up::holder(&config.data_dir.join("plane/lock")).is_ok_and(|holder| holder.is_none()) {
-        let reason = format!("the running one doesn't use {}", config.data_dir.display());
+        let reason = format!("the running data plane doesn't use {}", config.data_dir.display());
         return Err(not_replaced().because(reason).hint("name its directory with `--data-dir`"));
     }
     let successor = DetachedProcess::myself(arguments(config), log.clone());
@@ -45,7 +45,7 @@ pub(super) fn run(config: &PlaneConfig) -> Result<Exit, CliError> {
         }
         HandoverError::Refused => "if systemd runs it, use `systemctl reload mill-plane`".to_owned(),
         HandoverError::Absent { .. } | HandoverError::Silent { .. } => {
-            "if another replacement is under way, wait for it; else restart the plane: `systemctl restart mill-plane`"
+            "if another replacement is in progress, wait for it; otherwise restart the data plane: `systemctl restart mill-plane`"
                 .to_owned()
         }
         _ if manager.is_there() => "`journalctl -u mill-plane` says why".to_owned(),

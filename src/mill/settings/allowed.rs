@@ -45,7 +45,8 @@ fn device(path: &str) -> Result<String, (&'static str, &'static str)> {
     let is_cdi_kind = path
         .split_once('/')
         .is_some_and(|(vendor, class)| vendor.trim_matches('.').contains('.') && !class.contains(['/', '=']));
-    let wrong = ("it isn't the path of a device", "as config files name them: `/dev/fuse,nvidia.com/gpu`");
+    let wrong =
+        ("it isn't the path of a device", "use device paths or CDI kinds: `/dev/fuse,nvidia.com/gpu`");
     (is_plain || is_cdi_kind).then(|| path.to_owned()).ok_or(wrong)
 }
 

@@ -20,9 +20,11 @@ impl Settings<'_> {
         if passphrase.is_none() {
             return Err(CliError::usage(format!("{} needs a passphrase", directory.from))
                 .because("backups have all secrets of the cluster, so they are encrypted")
-                .hint("put one into a file that only root reads, and name it: `backup-passphrase-file`"));
+                .hint(
+                    "put a passphrase in a file that only root can read, and set `backup-passphrase-file`",
+                ));
         }
-        let hint = "five parts, such as `0 3 * * *` for every night at three";
+        let hint = "a cron schedule, such as `0 3 * * *` for every night at 03:00";
         let schedule = self.parse("backup-schedule", self.args.backup_schedule.as_ref(), hint)?;
         let keep = self.parse::<NonZeroU16>(
             "backup-keep",

@@ -64,7 +64,7 @@ impl NodeFile {
                 let what = wrong.message.clone().unwrap_or_else(|| "it can't be read".to_owned());
                 cli = cli.because(format!("line {line}: {what}"));
             }
-            cli.hint("one setting a line, such as `listen \"0.0.0.0:4400\"`")
+            cli.hint("one setting per line, such as `listen \"0.0.0.0:4400\"`")
         })?;
         let mut file = Self { path: path.to_owned(), settings: BTreeMap::new() };
         for node in document.nodes() {
@@ -105,20 +105,20 @@ fn value(node: &KdlNode) -> Result<String, &'static str> {
         return Err("there is no such setting");
     }
     if node.children().is_some() {
-        return Err("it has a block, and settings have none");
+        return Err("a setting can't have a block");
     }
     let is_list = LISTS.contains(&node.name().value());
     let text = |entry: &KdlEntry| match entry.value() {
-        _ if entry.name().is_some() => Err("its values have no names"),
+        _ if entry.name().is_some() => Err("a setting can't have properties"),
         KdlValue::String(text) => Ok(text.clone()),
         KdlValue::Integer(number) => Ok(number.to_string()),
-        _ => Err("its value is text, in quotes"),
+        _ => Err("the value must be a quoted string"),
     };
     match node.entries() {
         [one] if one.name().is_none() => text(one),
         all @ [_, ..] if is_list => Ok(all.iter().map(text).collect::<Result<Vec<_>, _>>()?.join(",")),
         _ if is_list => Err("it has no value"),
-        _ => Err("it has one value"),
+        _ => Err("expected exactly one value"),
     }
 }
 

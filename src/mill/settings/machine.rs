@@ -33,7 +33,7 @@ pub(super) fn settings_file(
         Err(error) if error.kind() == std::io::ErrorKind::NotFound && asked.is_none() => Ok(None),
         Err(error) => Err(CliError::usage(format!("{} can't be read", path.display()))
             .source(&error)
-            .hint("`--config FILE` names another file; without it /etc/mill/node.kdl may be missing")),
+            .hint("check the path given to `--config FILE`; the default, /etc/mill/node.kdl, is optional")),
     }
 }
 

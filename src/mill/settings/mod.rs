@@ -165,8 +165,8 @@ impl Settings<'_> {
         match path.is_absolute() {
             true => Ok(path),
             false => Err(CliError::usage(format!("{} can't be `{}`", setting.from, setting.text))
-                .because("a daemon's paths don't depend on where it was started")
-                .hint("give the path from `/` on")),
+                .because("the daemon doesn't accept relative paths")
+                .hint("use an absolute path")),
         }
     }
 }
@@ -236,8 +236,8 @@ impl Settings<'_> {
             Some(name) => Ok(name),
             None => as_name(hostname).ok_or_else(|| {
                 CliError::usage("this machine has no name")
-                    .because(format!("its host name is `{hostname}`, and no letter or digit is in it"))
-                    .hint("say what to call it: `--name node-1`")
+                    .because(format!("its host name `{hostname}` contains no letter or digit"))
+                    .hint("set a node name: `--name node-1`")
             }),
         }
     }
@@ -251,7 +251,7 @@ impl Settings<'_> {
             _ => self
                 .path("containerd", self.args.containerd.as_ref(), CONTAINERD_SOCKET)
                 .map(Containerd::Socket)
-                .map_err(|error| error.hint("a socket's path from `/` on, `own` or `auto`")),
+                .map_err(|error| error.hint("an absolute socket path, `own` or `auto`")),
         }
     }
 
@@ -264,7 +264,7 @@ impl Settings<'_> {
         match setting.text.strip_prefix('/').is_some_and(|path| path.split('/').all(named)) {
             true => Ok(setting.text),
             false => Err(CliError::usage(format!("{} can't be `{}`", setting.from, setting.text))
-                .because("it is a path from the root of a cgroup hierarchy, and Mill's own")
+                .because("expected an absolute cgroup path that only Mill uses")
                 .hint("such as `/mill`")),
         }
     }
@@ -275,7 +275,7 @@ impl Settings<'_> {
             "own" => Ok(PlaneStarter::Daemon),
             "unit" => Ok(PlaneStarter::Unit),
             other => Err(CliError::usage(format!("{} can't be `{other}`", who.from))
-                .because("either the daemon starts a plane if it finds none, or systemd does")
+                .because("the data plane is started either by the daemon or by systemd")
                 .hint("`own` or `unit`")),
         }
     }
@@ -294,7 +294,7 @@ impl Settings<'_> {
                 "json" => true,
                 other => {
                     return Err(CliError::usage(format!("{} can't be `{other}`", format.from))
-                        .because("there are two ways to log")
+                        .because("unknown log format")
                         .hint("`text` or `json`"));
                 }
             },

@@ -25,7 +25,7 @@ impl Settings<'_> {
 }
 
 fn hosts(setting: &Setting) -> Result<BTreeSet<String>, CliError> {
-    let hint = "as images name them, with commas between them: `10.0.0.5:5000,reg.lan`";
+    let hint = "comma-separated registry hosts, as in image references: `10.0.0.5:5000,reg.lan`";
     setting.text.split(',').map(|name| host(name).map_err(|wrong| refused(setting, &*wrong, hint))).collect()
 }
 
@@ -34,7 +34,7 @@ fn helpers_by_host(setting: &Setting) -> Result<BTreeMap<String, CredentialHelpe
         "registries with their helpers, such as `123456789012.dkr.ecr.eu-west-1.amazonaws.com=ecr-login`";
     let read = |entry: &str| -> Result<(String, CredentialHelper), Box<dyn Error>> {
         let (registry, helper) =
-            entry.split_once('=').ok_or("a registry and its helper have a `=` between them")?;
+            entry.split_once('=').ok_or("expected `=` between the registry and its helper")?;
         Ok((host(registry)?, helper.trim().parse()?))
     };
     setting
@@ -45,13 +45,15 @@ fn helpers_by_host(setting: &Setting) -> Result<BTreeMap<String, CredentialHelpe
 }
 
 fn mirrors_by_host(setting: &Setting) -> Result<BTreeMap<String, Mirror>, CliError> {
-    let hint = "`mirror.example.com` for Docker Hub, `ghcr.io=cache.lan/ghcr` for another registry; one without TLS is written without \
-                `http://`, and stands in `insecure-registries` too";
+    let hint = "`mirror.example.com` for Docker Hub, `ghcr.io=cache.lan/ghcr` for another registry; one \
+                without TLS is written without `http://`, and must be listed in `insecure-registries` too";
     let mut mirrors = BTreeMap::new();
     let mut read = |entry: &str| -> Result<(), Box<dyn Error>> {
         let (registry, mirror) = entry.split_once('=').unwrap_or((DEFAULT_REGISTRY, entry));
         let registry = canonical_registry(&host(registry)?).to_owned();
-        mirrors.insert(registry, mirror.parse()?).map_or(Ok(()), |_| Err("a registry has one mirror".into()))
+        mirrors
+            .insert(registry, mirror.parse()?)
+            .map_or(Ok(()), |_| Err("a registry can have only one mirror".into()))
     };
     setting
         .text

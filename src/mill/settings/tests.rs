@@ -141,7 +141,7 @@ fn what_is_wrong_is_named_with_its_place() {
             "",
             "",
             "--data-dir can't be `here`",
-            "from `/` on",
+            "absolute",
         ),
         (
             NodeArgs { containerd: Some("mine".into()), ..none() },
@@ -182,7 +182,7 @@ fn what_is_wrong_is_named_with_its_place() {
         (none(), "", "name #true", "/etc/mill/node.kdl:1: `name` can't be used", "`name \"…\"`"),
         (none(), "", "name \"a\" \"b\"", "/etc/mill/node.kdl:1: `name` can't be used", "nothing else"),
         (none(), "", "name \"a\"\nname \"b\"", "/etc/mill/node.kdl:2: `name` can't be used", "line 1"),
-        (none(), "", "name \"a", "/etc/mill/node.kdl isn't KDL", "one setting a line"),
+        (none(), "", "name \"a", "/etc/mill/node.kdl isn't KDL", "one setting per line"),
     ] {
         let env = [("MILL_NODE_NAME", env)];
         let error = resolve(RunMode::Daemon, &args, &env, file).unwrap_err();

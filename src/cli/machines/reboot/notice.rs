@@ -18,7 +18,7 @@ pub(super) fn interrupted_services(forecast: &RebootForecast) -> impl Iterator<I
 pub(super) fn describe(node: &NodeName, forecast: &RebootForecast, is_only_primary: bool) -> String {
     let mut lines: Vec<String> = forecast.workloads.iter().filter_map(describe_impact).collect();
     if is_only_primary {
-        lines.push("the cluster takes no changes, because this is its only primary".to_owned());
+        lines.push("the cluster can't accept changes, because this is its only primary".to_owned());
     }
     match lines.as_slice() {
         [] => format!("{node}: nothing pauses"),

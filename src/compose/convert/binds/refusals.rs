@@ -63,8 +63,8 @@ impl Converter<'_> {
                          to upload all of its files, hidden ones too, with each deploy, {upload}; if it is data, give it `x-mill: {{kind: data}}`"
                     ))
             }
-            Refusal::EditedFile => problem("has text now: is it configuration or data?")
-                .because("it was taken for data at its first deploy, and its volume doesn't get your edits")
+            Refusal::EditedFile => problem("now contains text: is it configuration or data?")
+                .because("it was treated as data at its first deploy, and its volume doesn't get your edits")
                 .hint("add `:ro` to upload it with each deploy, or `:rw` to keep the file that containers have written"),
             Refusal::MissingContent => missing(mount.origin, &shown)
                 .because("each deploy uploads it, so the service would lose its files")

@@ -45,7 +45,7 @@ pub fn read(mut input: impl Read + Send + 'static) -> Parts {
         input.by_ref().take(8).read_to_end(&mut head)?;
         if let Some((_, format)) = OTHER_FORMATS.iter().find(|(magic, _)| head.starts_with(magic)) {
             return Err(io::Error::other(format!(
-                "it is packed with {format}; tar and tar.gz are read, also from a pipe"
+                "it is compressed with {format}; only tar and tar.gz are supported, also from a pipe"
             )));
         }
         let mut whole = Read::chain(head.as_slice(), input);
@@ -150,7 +150,7 @@ pub(super) fn read_archive(
         // Its words may quote any bytes of the input.
         let packed = packed.map_err(|error| match error.kind() {
             io::ErrorKind::Other => {
-                io::Error::new(io::ErrorKind::InvalidData, "it isn't a tar archive, or a damaged one")
+                io::Error::new(io::ErrorKind::InvalidData, "it isn't a tar archive, or is damaged")
             }
             _ => error,
         })?;

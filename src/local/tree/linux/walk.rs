@@ -108,7 +108,7 @@ impl Iterator for Walk {
             let no_file = || {
                 io::Error::new(
                     io::ErrorKind::InvalidInput,
-                    "it is a device, a socket or a view of the kernel",
+                    "it is a device, a socket or a kernel pseudo-file",
                 )
             };
             return Some(

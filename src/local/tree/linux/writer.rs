@@ -88,7 +88,7 @@ impl TreeWriter {
     pub fn write(&mut self, offset: u64, bytes: &[u8], is_new: bool) -> io::Result<()> {
         self.check_room(bytes.len())?;
         let (file, entry) =
-            self.file.as_ref().ok_or_else(|| io::Error::other("content comes before its file"))?;
+            self.file.as_ref().ok_or_else(|| io::Error::other("received file content before its entry"))?;
         let is_hole = |page: &[u8]| is_new && page.iter().fold(0, |all, byte| all | byte) == 0;
         let (mut start, mut end) = (0, 0);
         for page in bytes.chunks(PAGE_BYTES).map(Some).chain([None]) {
@@ -296,7 +296,7 @@ impl TreeWriter {
             if host::disk(&path_of(&self.root)).is_some_and(|disk| reservable(disk.free, disk.size).0 == 0) {
                 return Err(io::Error::new(
                     io::ErrorKind::StorageFull,
-                    "the node's disk has only the room left that it keeps for itself",
+                    "the node's disk is full, except for its reserved space",
                 ));
             }
         }
