@@ -52,11 +52,6 @@ pub enum DeployKind {
 }
 
 impl DeployKind {
-    /// Returns the action for a task. The restart of one service never affects a task, even if it names one.
-    pub fn task_action(&self, name: &WorkloadName) -> Option<RunAction> {
-        self.run_action(name).filter(|_| !matches!(self, Self::Restart { .. }))
-    }
-
     /// Returns true if the target comes from a file.
     pub const fn has_new_config(&self) -> bool {
         matches!(self, Self::Deploy | Self::Up { .. })

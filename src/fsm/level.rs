@@ -371,7 +371,7 @@ impl NewDeploy {
     pub fn level(&self) -> u32 {
         let own = highest([
             (RUN_ACTIONS, matches!(self.kind, DeployKind::Up { .. })),
-            (RUN_ACTIONS, self.target.tasks.iter().any(|task| self.kind.task_action(&task.name).is_some())),
+            (RUN_ACTIONS, self.target.tasks.iter().any(|task| self.kind.run_action(&task.name).is_some())),
             (REMOVALS, self.kind == DeployKind::Remove),
             (RUN_STATES, matches!(self.kind, DeployKind::RunState { .. })),
             (COMMITS, self.commit.is_some()),

@@ -44,7 +44,8 @@ pub fn action(kind: &DeployKind, target: &ProjectSpec) -> Action {
             let services = services.iter().cloned().collect();
             match action {
                 RunAction::Stop => Action::Scale { service, replicas: 0, services },
-                RunAction::Start => Action::Scale { replicas: replicas(&service), service, services },
+                // A task has no replicas, but 0 would mean a stop.
+                RunAction::Start => Action::Scale { replicas: replicas(&service).max(1), service, services },
                 RunAction::Restart => Action::Restart { service, services },
             }
         }

@@ -325,3 +325,17 @@ fn long_project_name_never_selects_another_project() {
         assert!(listed.contains(&format!("{name}-1_db_1")), "{listed}");
     });
 }
+
+#[test]
+fn restart_runs_a_migration_with_its_new_files() {
+    run_test(async || {
+        let project =
+            Project::new(&MIGRATED.replace("depends_on: [db]", "volumes: ['./step.sql:/step.sql:ro']")).await;
+        project.root.write("step.sql", "one");
+        project.starts("compose up -d").await;
+        project.root.write("step.sql", "two");
+        assert_eq!(project.starts("compose restart migrate").await, "migrate");
+        let output = project.root.expect("compose up -d", Exit::Ok).await;
+        assert!(output.contains("started notes/migrate"), "{output}");
+    });
+}

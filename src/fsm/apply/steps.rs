@@ -35,7 +35,7 @@ impl Cluster {
                 steps.insert(step.name.clone(), Step { ignores_health: false, ..step.clone() });
             }
         }
-        let due = due_tasks(deploy, project, &steps);
+        let due = due_tasks(self.level, deploy, project, &steps);
         let tasks: Vec<Step> = deploy
             .target
             .tasks
@@ -227,7 +227,7 @@ impl Cluster {
                 project.services.insert(step.name.clone(), service);
             }
             (_, Some(spec), Some(to)) => {
-                let is_pending = deploy.kind.task_action(&step.name) == Some(RunAction::Stop);
+                let is_pending = deploy.kind.run_action(&step.name) == Some(RunAction::Stop);
                 let task = Task { spec: Arc::new(spec.clone()), hash: to.version.hash, is_pending };
                 project.tasks.insert(step.name.clone(), task);
                 if step.change == Change::Run
