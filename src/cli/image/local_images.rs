@@ -101,7 +101,11 @@ impl LocalImages {
             };
             let image = match exported {
                 Some(image) => image,
-                None => open(id.as_str(), &known.platform).await?,
+                None => open(id.as_str(), &known.platform).await.map_err(|error| {
+                    error.hint(
+                        "build it for the nodes' platform, or pass `--pull always` for the registry's image",
+                    )
+                })?,
             };
 
             let mut steps = Steps::new(ui, service.as_str().len());
@@ -164,24 +168,27 @@ async fn choose(
         }
         if was_uploaded && !is_never_pulled {
             ui.say(&format!(
-                "{key} keeps the uploaded image {written}; `--pull always` takes the registry's"
+                "warning: {key} keeps the image {written} that was uploaded, or adopted from Docker"
             ))?;
+            ui.say(
+                "   hint: to update it, build it on this machine, or pass `--pull always` for the registry's",
+            )?;
         }
         return Ok(None);
     };
 
     let is_local = match stored.origin {
         ImageOrigin::Local => true,
+        ImageOrigin::Unknown if is_never_pulled => {
+            last.is_none_or(|last| !was_pulled || last.digest.as_ref() != Some(&stored.id))
+        }
         _ if was_pulled => false,
         _ if is_never_pulled || was_uploaded => true,
         ImageOrigin::Registry => false,
+        // In doubt the local image runs, as it would under Docker.
         ImageOrigin::Unknown => {
-            builder
-                .is_unpublished(
-                    &candidate.image.pinned(stored.id.clone()),
-                    &shell.variable("PATH").unwrap_or_default(),
-                )
-                .await
+            let path = shell.variable("PATH").unwrap_or_default();
+            !builder.is_published(&candidate.image.pinned(stored.id.clone()), &path).await
         }
     };
     // An experiment on a laptop must not replace the image that production has from a registry.

@@ -160,12 +160,6 @@ pub(crate) fn remind(ui: &mut Ui<'_>, deployment: &Deployment) -> Result<(), Cli
         ui.say(&format!("not published: {}; `--open-port` changes that", list(&deployment.closed_ports)))?;
     }
 
-    for (name, image) in deployment.adopted_images() {
-        if deployment.request.images.get(&name) == Some(&image) {
-            ui.say(&format!("warning: {name} keeps the image that was adopted from Docker"))?;
-            ui.say("   hint: to update it, give the service a `build` or another `image`")?;
-        }
-    }
     let local = project.model.local_variables();
     let unused = if local.is_skipped { list(local.values.keys()) } else { list(&local.overridden) };
     if !unused.is_empty() {

@@ -11,9 +11,6 @@ use super::Builder;
 /// An engine answers within milliseconds, and a registry within seconds. One that hangs must not hold up a deploy.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The words by which Docker says that a registry lacks an image. Docker Hub denies access to a repository that doesn't exist.
-const NOT_FOUND: [&str; 5] = ["no such manifest", "manifest unknown", "not found", "denied", "unauthorized"];
-
 /// An image in the store.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredImage {
@@ -38,13 +35,10 @@ impl Builder {
         parse(&name.parse().ok()?, str::from_utf8(&output.stdout).ok()?)
     }
 
-    /// Returns true if the registry says that it doesn't have this image.
-    pub async fn is_unpublished(self, image: &ImageRef, path: &str) -> bool {
+    /// Returns true only if the registry confirms that it has this image.
+    pub async fn is_published(self, image: &ImageRef, path: &str) -> bool {
         let output = self.query(&["manifest", "inspect", "--", &image.untagged().to_string()], path).await;
-        output.is_some_and(|output| {
-            !output.status.success()
-                && NOT_FOUND.iter().any(|words| String::from_utf8_lossy(&output.stderr).contains(words))
-        })
+        output.is_some_and(|output| output.status.success())
     }
 
     async fn query(self, arguments: &[&str], path: &str) -> Option<std::process::Output> {
