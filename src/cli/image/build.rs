@@ -125,10 +125,15 @@ impl PendingBuilds {
                 true => known.tags.iter().any(|tag| tag == DEFAULT_TAG),
                 false => source.is_some() && known.source == *source,
             };
-            let same = versions
-                .find(|known| may_reuse && is_current(known))
-                .and_then(|known| known.image.digest.clone());
+            let mut same = versions.find(|known| may_reuse && is_current(known));
             *is_sent = same.is_none() && !build.users.is_empty();
+            if args.reuses_latest
+                && let Some((name, known)) = build.spec.image.as_ref().zip(same)
+                && pending.local.add_later_build(shell, name, known, &build.users).await
+            {
+                same = None;
+            }
+            let same = same.and_then(|known| known.image.digest.clone());
             let is_first = known.images.iter().all(|known| known.image.repository != latest.repository);
             let unbuilt = ImageRef {
                 tag: Some(if is_first { DEFAULT_TAG } else { UNBUILT_TAG }.to_owned()),
@@ -138,12 +143,7 @@ impl PendingBuilds {
         }
         order::retain_needed(&mut pending.builds);
         if args.reuses_latest {
-            // Scripts look for the name that Docker Compose gives it.
-            for PlannedBuild { build, .. } in
-                pending.builds.iter_mut().filter(|it| it.build.spec.image.is_none() && !it.is_base)
-            {
-                build.spec.flags.push(("tag", Some(build.default_image.clone())));
-            }
+            pending.tag_as_docker();
         }
         if let Some(missing) = pending.builds.first().filter(|_| args.no_build) {
             return Err(CliError::new(
@@ -153,6 +153,15 @@ impl PendingBuilds {
             .hint("remove `--no-build`"));
         }
         Ok(pending)
+    }
+
+    /// Scripts look for the name that Docker Compose gives an image.
+    fn tag_as_docker(&mut self) {
+        for PlannedBuild { build, .. } in
+            self.builds.iter_mut().filter(|it| it.build.spec.image.is_none() && !it.is_base)
+        {
+            build.spec.flags.push(("tag", Some(build.default_image.clone())));
+        }
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -4,11 +4,13 @@
 //! After `docker build -t myapp .`, Docker runs that image for `image: myapp`. In a registry, the same name is a stranger's.
 
 use mill_api::Api;
+use mill_api::images::Image;
 use mill_api::plan::Plan;
 use mill_compose::ServiceSummary;
 use mill_local::builder::{Builder, CHOICE, ImageOrigin, StoredImage};
+use mill_model::image::DEFAULT_TAG;
 use mill_model::pushed_image::CLUSTER_REGISTRY;
-use mill_model::{Digest, ImageRef, Workload};
+use mill_model::{Digest, ImageRef, Workload, WorkloadName};
 
 use super::copies::await_copies;
 use super::destination::Destination;
@@ -31,6 +33,7 @@ struct PendingImage {
     id: Digest,
     repository: Workload,
     tag: String,
+    users: Vec<WorkloadName>,
 }
 
 impl LocalImages {
@@ -67,7 +70,13 @@ impl LocalImages {
                 Some(same) => pushed.digest = same.image.digest,
                 None => {
                     pushed.tag = Some("to-be-uploaded".to_owned());
-                    pending.push(PendingImage { name: service.image, id, repository, tag });
+                    pending.push(PendingImage {
+                        name: service.image,
+                        id,
+                        repository,
+                        tag,
+                        users: vec![service.name.clone()],
+                    });
                 }
             }
             deployment.set_image(&[service.name], &pushed);
@@ -75,10 +84,36 @@ impl LocalImages {
         Ok(Self(pending))
     }
 
+    /// Adds the image `name` if Docker has built it after the cluster got `latest`. Returns true in that case.
+    pub(super) async fn add_later_build(
+        &mut self,
+        shell: &Shell,
+        name: &str,
+        latest: &Image,
+        users: &[WorkloadName],
+    ) -> bool {
+        let Some((builder, stored)) = look_up(shell, name).await else { return false };
+        let Some(repository) = latest.image.pushed_repository() else { return false };
+        let times = builder.times_of_foreign_build(name, &shell.variable("PATH").unwrap_or_default()).await;
+        let mut times = times.iter().filter_map(|time| time.parse::<jiff::Timestamp>().ok());
+        let is_later = latest.source.as_ref() != Some(&stored.id)
+            && times.any(|time| time.as_millisecond() > latest.pushed_at.0.cast_signed());
+        if is_later {
+            self.0.push(PendingImage {
+                name: name.to_owned(),
+                id: stored.id,
+                repository,
+                tag: DEFAULT_TAG.to_owned(),
+                users: users.to_vec(),
+            });
+        }
+        is_later
+    }
+
     /// Removes the warnings that the cluster lacks the placeholders.
     pub(crate) fn explain(&self, plan: &mut Plan) {
         for service in
-            plan.services.iter_mut().filter(|it| self.0.iter().any(|image| image.repository.name == it.name))
+            plan.services.iter_mut().filter(|it| self.0.iter().any(|image| image.users.contains(&it.name)))
         {
             service.warnings.retain(|warning| !warning.message.starts_with(CLUSTER_REGISTRY));
         }
@@ -90,7 +125,7 @@ impl LocalImages {
         api: &Api,
         deployment: &mut Deployment,
     ) -> Result<(), CliError> {
-        for PendingImage { name, id, repository, tag } in self.0 {
+        for PendingImage { name, id, repository, tag, users } in self.0 {
             let service = repository.name.clone();
             ui.say(&format!("{service} runs this machine's image {name}"))?;
             let known = api.images().await?;
@@ -111,7 +146,7 @@ impl LocalImages {
             let mut steps = Steps::new(ui, service.as_str().len());
             let sent = Upload { to, tag: &tag, source: Some(id) }.send(ui, &mut steps, &image).await?;
             await_copies(ui, &mut steps, api, &sent).await?;
-            deployment.set_image(&[service], &sent);
+            deployment.set_image(&users, &sent);
         }
         Ok(())
     }

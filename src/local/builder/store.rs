@@ -3,6 +3,7 @@
 use std::process::Stdio;
 use std::time::Duration;
 
+use mill_model::pushed_image::CLUSTER_REGISTRY;
 use mill_model::{Digest, ImageRef};
 use tokio::process::Command;
 
@@ -39,6 +40,20 @@ impl Builder {
     pub async fn is_published(self, image: &ImageRef, path: &str) -> bool {
         let output = self.query(&["manifest", "inspect", "--", &image.untagged().to_string()], path).await;
         output.is_some_and(|output| output.status.success())
+    }
+
+    /// Returns the times at which an image was created and tagged, in RFC 3339. There are none for one of Mill's own builds, which may be
+    /// another environment's, or under Podman.
+    pub async fn times_of_foreign_build(self, name: &str, path: &str) -> Vec<String> {
+        let format = "--format={{json .Created}} {{json .Metadata.LastTagTime}} {{json .RepoTags}}";
+        let Some(output) = self.query(&["image", "inspect", format, "--", name], path).await else {
+            return vec![];
+        };
+        let text = String::from_utf8_lossy(&output.stdout);
+        if !output.status.success() || text.contains(CLUSTER_REGISTRY) {
+            return vec![];
+        }
+        text.split(' ').take(2).map(|time| time.trim_matches('"').to_owned()).collect()
     }
 
     async fn query(self, arguments: &[&str], path: &str) -> Option<std::process::Output> {
