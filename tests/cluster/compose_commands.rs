@@ -321,6 +321,7 @@ fn long_project_name_never_selects_another_project() {
             let error = project.root.expect(&format!("compose -p {name}-2 {command}"), Exit::Failed).await;
             assert!(error.contains("would be one project"), "{error}");
         }
+        project.root.expect(&format!("compose -p {name} down -v"), Exit::Failed).await;
         let listed = project.root.expect(&format!("compose -p {name}-1 --compatibility ps"), Exit::Ok).await;
         assert!(listed.contains(&format!("{name}-1_db_1")), "{listed}");
     });
@@ -337,5 +338,15 @@ fn restart_runs_a_migration_with_its_new_files() {
         assert_eq!(project.starts("compose restart migrate").await, "migrate");
         let output = project.root.expect("compose up -d", Exit::Ok).await;
         assert!(output.contains("started notes/migrate"), "{output}");
+    });
+}
+
+#[test]
+fn dry_run_names_the_volumes_that_would_be_renewed() {
+    run_test(async || {
+        let project = Project::new("services: {db: {image: registry.test/db:v1, volumes: [/data]}}").await;
+        project.starts("compose up -d").await;
+        let output = project.root.expect("compose --dry-run up -d -V", Exit::Ok).await;
+        assert!(output.contains("would recreate db, and delete the volume notes/"), "{output}");
     });
 }

@@ -201,7 +201,8 @@ pub(super) async fn rm(ui: &mut Ui<'_>, target: &Target<'_>, args: &RmArgs) -> R
     }
     target.confirm_identity(ui, false).await?;
     let listed: Vec<&str> = services.iter().map(|name| target.key(name)).collect();
-    ui.confirm(&format!("Remove {}?", listed.join(", ")), args.force)?;
+    let data = if args.volumes { ", and delete their anonymous volumes" } else { "" };
+    ui.confirm(&format!("Remove {}{data}?", listed.join(", ")), args.force)?;
     let anonymous = api.project_state(&target.project).await?.unwrap_or_default().anonymous_volumes;
     let own = anonymous.iter().filter(|(_, service)| args.volumes && services.contains(*service));
     let volumes: Vec<_> = own.map(|(name, _)| VolumeId::new(&target.project, name)).collect();

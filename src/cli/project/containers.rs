@@ -6,6 +6,7 @@ use mill_api::Api;
 use mill_api::plan::Change;
 use mill_api::services::Service;
 use mill_compose::hook_owner;
+use mill_model::names::VolumeName;
 use mill_model::{Phase, ProjectSpec, RunAction, TaskSpec, VolumeId, WorkloadName};
 
 use super::down::Down;
@@ -64,6 +65,25 @@ impl ComposeOptions {
         } else {
             starts(deployment, &deployed, options)
         };
+        Ok(())
+    }
+
+    /// Prints the deletions of [`Self::prepare`], which no plan has.
+    pub(super) async fn show_deletions(
+        self,
+        ui: &mut Ui<'_>,
+        api: &Api,
+        deployment: &Deployment,
+        options: &UpOptions,
+    ) -> Result<(), CliError> {
+        if self.renews_anonymous_volumes {
+            for (volume, service) in anonymous_volumes(api, deployment, options).await? {
+                ui.say(&format!(
+                    "warning: `-V` would recreate {service}, and delete the volume {}/{volume}",
+                    deployment.spec.name
+                ))?;
+            }
+        }
         Ok(())
     }
 
@@ -145,10 +165,7 @@ async fn delete_anonymous_volumes(
     options: &UpOptions,
 ) -> Result<(), CliError> {
     let project = &deployment.spec.name;
-    let mut anonymous = api.project_state(project).await?.unwrap_or_default().anonymous_volumes;
-    anonymous.retain(|_, service| {
-        deployment.spec.service(service).is_some() && (options.services.is_empty() || options.names(service))
-    });
+    let anonymous = anonymous_volumes(api, deployment, options).await?;
     if anonymous.is_empty() {
         return Ok(());
     }
@@ -166,4 +183,17 @@ async fn delete_anonymous_volumes(
         .collect();
     let volumes = anonymous.keys().map(|name| VolumeId::new(project, name)).collect();
     Down { project, services: Some(services), volumes, grace: deployment.request.grace }.run(ui, api).await
+}
+
+/// Lists the anonymous volumes of the selected services, each with its service.
+async fn anonymous_volumes(
+    api: &Api,
+    deployment: &Deployment,
+    options: &UpOptions,
+) -> Result<BTreeMap<VolumeName, WorkloadName>, CliError> {
+    let mut anonymous = api.project_state(&deployment.spec.name).await?.unwrap_or_default().anonymous_volumes;
+    anonymous.retain(|_, service| {
+        deployment.spec.service(service).is_some() && (options.services.is_empty() || options.names(service))
+    });
+    Ok(anonymous)
 }

@@ -94,7 +94,11 @@ impl Up<'_> {
         if let FrontEnd::Compose(own) = self.front_end {
             own.apply(&api, deployment, self.options).await?;
         }
-        crate::plan::show(ui, &api, deployment, &builds).await
+        crate::plan::show(ui, &api, deployment, &builds).await?;
+        match self.front_end {
+            FrontEnd::Compose(own) => own.show_deletions(ui, &api, deployment, self.options).await,
+            _ => Ok(()),
+        }
     }
 
     async fn submit_until_current(
