@@ -47,6 +47,11 @@ impl Model {
         &self.removed() - &self.last_record().removed
     }
 
+    /// Lists the passwords that an earlier deploy had in its env file, wherever that was, and that this machine lacks.
+    pub fn absent_passwords(&self) -> BTreeSet<String> {
+        self.last_record().defined.into_iter().filter(|name| !self.variables.contains_key(name)).collect()
+    }
+
     fn removed(&self) -> BTreeSet<String> {
         let is_unset = |name: &&String| !self.variables.contains_key(*name) && self.deployed.has_secret(name);
         self.notes.without_fallback.iter().filter(is_unset).cloned().collect()

@@ -350,3 +350,18 @@ fn dry_run_names_the_volumes_that_would_be_renewed() {
         assert!(output.contains("would recreate db, and delete the volume notes/"), "{output}");
     });
 }
+
+#[test]
+fn env_file_of_another_machine_drops_no_password_silently() {
+    run_test(async || {
+        let compose = "services: {db: {image: registry.test/db:v1, env_file: .env}}";
+        let project = Project::new(compose).await;
+        project.root.write(".env", "DB_PASSWORD=tulip123");
+        project.starts("compose up -d").await;
+        let other = Client::on_node(&project.node);
+        other.write("compose.yaml", compose);
+        other.write(".env", "MODE=fast");
+        let output = other.expect("compose up -d", Exit::Ok).await;
+        assert!(output.contains("warning: db loses DB_PASSWORD"), "{output}");
+    });
+}

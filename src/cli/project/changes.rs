@@ -6,6 +6,7 @@ use mill_api::plan::{Warning, WarningCode};
 use mill_local::git::{self, Ancestry};
 use mill_model::Commit;
 
+use crate::compose::deployed_spec;
 use crate::config_file::Deployment;
 use crate::error::CliError;
 use crate::escape;
@@ -104,4 +105,30 @@ pub(crate) fn warn_of_removed_passwords(ui: &mut Ui<'_>, deployment: &Deployment
         ui.say(&format!("warning: {name} was removed from the env file, so this deploy unsets it\n   hint: `mill secret get {}/{name}` still shows its last value", deployment.spec.name))?;
     }
     Ok(!removed.is_empty())
+}
+
+/// Warns of the passwords that a service has from an `env_file`, and loses because this machine's file lacks them. Returns true if there are any.
+pub(super) async fn warn_of_absent_passwords(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    deployment: &Deployment,
+) -> Result<bool, CliError> {
+    let Some(project) = &deployment.compose else { return Ok(false) };
+    let absent = &project.model.absent_passwords() - &project.model.removed_passwords();
+    if absent.is_empty() {
+        return Ok(false);
+    }
+    let Some(deployed) = deployed_spec(api, &deployment.spec.name).await? else { return Ok(false) };
+    let mut loses_any = false;
+    for (service, new, _) in deployment.spec.workloads() {
+        let old = deployed.workloads().filter(|(name, ..)| *name == service).flat_map(|(_, old, _)| &old.env);
+        for name in old
+            .map(|it| &it.name)
+            .filter(|name| absent.contains(*name) && new.env.iter().all(|it| it.name != **name))
+        {
+            ui.say(&format!("warning: {service} loses {name}, which this machine's env file lacks\n   hint: `mill secret get {}/{name}` shows its value", deployed.name))?;
+            loses_any = true;
+        }
+    }
+    Ok(loses_any)
 }

@@ -200,8 +200,12 @@ impl Up<'_> {
         links::record(deployment);
         mounts::warn_of_undeployed(ui, deployment)?;
         let unsets_passwords = changes::warn_of_removed_passwords(ui, deployment)?;
+        let loses_passwords = changes::warn_of_absent_passwords(ui, api, deployment).await?;
         if self.asks(ui)
-            && (unsets_passwords || mounts::may_freeze_code(deployment) || mounts::may_leave_data(deployment))
+            && (unsets_passwords
+                || loses_passwords
+                || mounts::may_freeze_code(deployment)
+                || mounts::may_leave_data(deployment))
         {
             ui.confirm("Deploy anyway?", false)?;
         }
