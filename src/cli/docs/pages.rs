@@ -177,6 +177,7 @@ fn compose_examples_are_valid() {
         let directory = tempfile::Builder::new().prefix("shop").tempdir().unwrap();
         let directory = directory.path();
         fs::write(directory.join("compose.yaml"), text).unwrap();
+        fs::write(directory.join("Dockerfile"), "FROM scratch").unwrap();
         let request = Request { working_directory: directory.to_owned(), ..Request::default() };
         let files = &Disk::default();
         let findings = match mill_compose::read(&request, files) {
