@@ -26,6 +26,7 @@ pub(super) fn file(request: &Parts) -> Option<Response> {
         "" | "/" => ("text/html; charset=utf-8", include_str!("index.html")),
         "/style.css" => ("text/css; charset=utf-8", include_str!("style.css")),
         "/icon.svg" => ("image/svg+xml", include_str!("icon.svg")),
+        "/addresses.js" => (SCRIPT, include_str!("addresses.js")),
         "/api.js" => (SCRIPT, include_str!("api.js")),
         "/app.js" => (SCRIPT, include_str!("app.js")),
         "/deploys.js" => (SCRIPT, include_str!("deploys.js")),

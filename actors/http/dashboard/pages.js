@@ -1,6 +1,7 @@
 // The pages. `load` fetches a page's data again and again, `stream` names lines that are followed, and `plots` what is plotted.
 // `view` gets the data, and the state and functions of app.js.
 
+import { addressList } from "./addresses.js";
 import { get, post } from "./api.js";
 import { deploys, oneDeploy, revision } from "./deploys.js";
 import { ask, h, matches, prose, table } from "./dom.js";
@@ -119,12 +120,6 @@ function actors([trees, all], app) {
   ];
 }
 
-// Only a URL of one host becomes a link.
-function address(text) {
-  const isLink = /^https?:\/\/[^*]+$/.test(text);
-  return h("div", {}, isLink ? h("a", { href: text, target: "_blank", rel: "noreferrer" }, text) : text);
-}
-
 function applicationState({ name, deploying, in_maintenance }, all) {
   const own = all.filter((it) => it.project === name && it.kind === "service");
   const worst = ["down", "degraded", "deploying", "healthy", "stopped"].find((word) => own.some((it) => it.state === word));
@@ -134,7 +129,7 @@ function applicationState({ name, deploying, in_maintenance }, all) {
 const applications = (projects, all, { search }) => table(projects.filter((it) => it.services + it.tasks > 0), {
   Application: (it) => [link("services", it.name), it.preview && h("span", { class: "faint" }, " preview")],
   State: (it) => applicationState(it, all),
-  Address: (it) => (it.addresses ?? []).map(address),
+  Address: (it) => addressList(it.addresses ?? []),
   Deployed: (it) => (it.deploying ?? it.current) && h("a", { href: `#/deploys/${it.deploying ?? it.current}` }, it.deploying ? "now" : age(it.deployed_at)),
   Commit: (it) => revision(it.commit),
 }, { search, ifEmpty: "No applications yet: `mill up` deploys one." });
