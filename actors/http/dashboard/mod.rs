@@ -35,6 +35,7 @@ pub(super) fn file(request: &Parts) -> Option<Response> {
         "/parts.js" => (SCRIPT, include_str!("parts.js")),
         "/plots.js" => (SCRIPT, include_str!("plots.js")),
         "/units.js" => (SCRIPT, include_str!("units.js")),
+        "/volumes.js" => (SCRIPT, include_str!("volumes.js")),
         _ => return None,
     };
     let headers = [

@@ -8,6 +8,7 @@ import { ask, h, matches, prose, table } from "./dom.js";
 import { button, confirmed, flagged, link, mayDeploy, service, state } from "./parts.js";
 import { SPANS_MS, plots } from "./plots.js";
 import { age, bytes, clock, cores, count, duration, image, number } from "./units.js";
+import { volumes } from "./volumes.js";
 
 function problem({ is_urgent, what, hint, project, service: name, deploy }) {
   return h("div", { class: `card ${is_urgent ? "urgent" : "mild"}` },
@@ -94,12 +95,6 @@ function certificate({ until, exemption, failure }) {
   return exemption ? "self-signed" : flagged(failure, failure ? "the order failed" : "being ordered");
 }
 
-function fullness({ used, free, damaged }) {
-  if (damaged) return flagged(true, "damaged");
-  const percent = free == null ? null : Math.ceil((100 * used) / (used + free));
-  return percent != null && flagged(percent >= 85, `${percent} %`);
-}
-
 const flatten = (actor, depth = 0) => [{ ...actor, depth }, ...actor.children.flatMap((child) => flatten(child, depth + 1))];
 
 function actors([trees, all], app) {
@@ -166,20 +161,6 @@ const oneService = (project, name) => ({
     log(app),
   ],
 });
-
-const volumes = {
-  title: "Volumes",
-  load: () => get("volumes"),
-  view: (all, { search }) => table(all, {
-    Volume: (it) => `${it.project}/${it.name}`,
-    Node: (it) => [link("nodes", it.node), it.moving_to && ` (moves to ${it.moving_to})`],
-    Size: (it) => it.size > 0 && bytes(it.size),
-    Data: (it) => bytes(it.used),
-    Full: fullness,
-    "Used by": (it) => it.used_by && service({ project: it.project, name: it.used_by }),
-    Backup: ({ backup }) => (backup?.failure ? flagged(true, "failed") : backup?.last_at && age(backup.last_at)),
-  }, { search, ifEmpty: "No persistent volumes." }),
-};
 
 const routes = {
   title: "Routes",

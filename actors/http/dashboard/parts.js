@@ -2,6 +2,7 @@
 
 import { post } from "./api.js";
 import { ask, h } from "./dom.js";
+import { age } from "./units.js";
 
 const STATES = {
   good: ["healthy", "ready", "done", "succeeded", "running", "completed"],
@@ -15,6 +16,15 @@ export const link = (page, ...names) => h("a", { href: `#/${page}/${names.join("
 export const service = ({ project, name }) => link("services", project, name);
 export const button = (label, key, onclick) => h("button", { "data-key": key, "aria-label": `${label} ${key}`, onclick }, label);
 export const mayDeploy = ({ role }) => role === "deployer" || role === "admin";
+
+/**
+ * Shows the age of a time, with the date and time as its tooltip.
+ * @param {string} time In RFC 3339 format.
+ * @returns {Element}
+ */
+export function timestamp(time) {
+  return h("time", { datetime: time, title: new Date(time).toLocaleString() }, age(time));
+}
 
 export function confirmed(app, question, verb, path, body) {
   return async () => (await ask(question, verb)) != null && app.act(post(path, body));
