@@ -3,6 +3,7 @@
 import { get } from "./api.js";
 import { h, table } from "./dom.js";
 import { button, confirmed, mayDeploy, state } from "./parts.js";
+import { rollbackButton } from "./rollback.js";
 import { age, duration, image } from "./units.js";
 
 const shortId = ({ id, is_dirty }) => id.slice(0, 7) + (is_dirty ? "-dirty" : "");
@@ -17,7 +18,8 @@ function describe({ kind, service, services, secret, replicas, to }) {
   return [kind, service ?? secret, replicas, to && `to #${to}`].filter((it) => it != null).join(" ");
 }
 
-function actions({ project, id, state, current, images, trials }, app) {
+function actions(deploy, history, app) {
+  const { project, id, state, trials } = deploy;
   if (!mayDeploy(app.caller)) return null;
   if (state === "queued" || state === "running") {
     const question = trials?.[0].is_canary ? `Promote the canaries of deploy #${id} of ${project}?` : `End the watch of deploy #${id} of ${project}?`;
@@ -26,8 +28,7 @@ function actions({ project, id, state, current, images, trials }, app) {
       button("Cancel", `deploy #${id}`, confirmed(app, `Cancel deploy #${id} of ${project}?`, "Cancel the deploy", `deploys/${id}/cancel`)),
     ];
   }
-  const back = confirmed(app, `Roll all of ${project} back to the config of #${id}?`, "Roll back", `projects/${project}/rollback`, { to: id, preconditions: { keeps_data: true } });
-  return state === "succeeded" && !current && Object.keys(images).length > 0 && button("Roll back", `to #${id}`, back);
+  return rollbackButton(deploy, history, app);
 }
 
 export const deploys = {
@@ -40,7 +41,7 @@ export const deploys = {
     Begun: (it) => age(it.started_at),
     Took: (it) => it.took_ms != null && duration(it.took_ms),
     By: (it) => it.by,
-    "": (it) => actions(it, app),
+    "": (it) => actions(it, all, app),
     Details: (it) => [h("div", {}, revision(it.commit)), it.reason ?? (!it.commit && Object.values(it.images).map(image).join(", "))],
   }, { search: app.search, ifEmpty: "No deploys yet." }),
 };
@@ -57,11 +58,11 @@ function trialCard({ service, is_canary, until }) {
 
 export const oneDeploy = (id) => ({
   title: `Deploy #${id}`,
-  load: () => Promise.all([get(`deploys/${id}/diff`), get(`deploys/${id}`)]),
-  view: ([{ deploy: it, previous_commit, changes }, { services }], app) => [
+  load: () => Promise.all([get(`deploys/${id}/diff`), get(`deploys/${id}`), get("history")]),
+  view: ([{ deploy: it, previous_commit, changes }, { services }, history], app) => [
     h("div", { class: "row" },
       h("p", { class: "grow" }, `${it.project}: ${describe(it.action)}`, it.by && ` by ${it.by}`, `, ${age(it.started_at)}, `, state(it.state), it.current && " (current)"),
-      actions(it, app)),
+      actions(it, history, app)),
     h("div", {}, it.commit && commitCard(it.commit, previous_commit), it.reason && h("p", { class: "card urgent" }, it.reason), it.trials?.map(trialCard)),
     h("h2", {}, "Changes"),
     table(changes.flatMap(({ name, kind, fields }) => fields.map((field) => ({ name, kind, ...field }))), {

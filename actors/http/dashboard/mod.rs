@@ -34,6 +34,7 @@ pub(super) fn file(request: &Parts) -> Option<Response> {
         "/pages.js" => (SCRIPT, include_str!("pages.js")),
         "/parts.js" => (SCRIPT, include_str!("parts.js")),
         "/plots.js" => (SCRIPT, include_str!("plots.js")),
+        "/rollback.js" => (SCRIPT, include_str!("rollback.js")),
         "/units.js" => (SCRIPT, include_str!("units.js")),
         "/volumes.js" => (SCRIPT, include_str!("volumes.js")),
         _ => return None,

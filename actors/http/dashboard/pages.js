@@ -7,6 +7,7 @@ import { deploys, oneDeploy, revision } from "./deploys.js";
 import { ask, h, matches, prose, table } from "./dom.js";
 import { button, confirmed, flagged, link, mayDeploy, service, state } from "./parts.js";
 import { SPANS_MS, plots } from "./plots.js";
+import { projectRollbackButton } from "./rollback.js";
 import { age, bytes, clock, cores, count, duration, image, number } from "./units.js";
 import { volumes } from "./volumes.js";
 
@@ -75,18 +76,17 @@ function reason({ what, nodes, log_tail, hint }) {
     hint && h("p", { class: "faint" }, prose(hint)));
 }
 
-function serviceActions({ project, name, wanted }, app) {
+function serviceActions({ project, name, wanted }, history, app) {
   const [path, label] = [`projects/${project}/services/${name}`, `${project}/${name}`];
   const scale = async () => {
     const field = h("input", { type: "number", min: 0, required: true, value: wanted, "aria-labelledby": "question" });
     const replicas = await ask(`How many replicas should ${label} have?`, "Scale", field);
     if (replicas != null) app.act(post(`${path}/scale`, { replicas: Number(replicas) }));
   };
-  const back = `Roll all of ${project} back to its previous config?`;
   return [
     button("Scale", label, scale),
     button("Restart", label, confirmed(app, `Replace all replicas of ${label}?`, "Restart", `${path}/restart`)),
-    button("Roll back", project, confirmed(app, back, "Roll back", `projects/${project}/rollback`, { preconditions: { keeps_data: true } })),
+    projectRollbackButton(project, history, app),
   ];
 }
 
@@ -150,11 +150,11 @@ const oneService = (project, name) => ({
   title: `${project}/${name}`,
   plots: `load?of=${project}/${name}`,
   stream: `logs?name=${project}/${name}&follow=true&n=200`,
-  load: () => get(`projects/${project}/services/${name}/why`),
-  view: ({ service: it, reasons, allocs: own }, app) => [
+  load: () => Promise.all([get(`projects/${project}/services/${name}/why`), get("history")]),
+  view: ([{ service: it, reasons, allocs: own }, history], app) => [
     h("div", { class: "row" },
       h("p", { class: "grow" }, state(it.state), it.kind === "service" && `, ${it.healthy} of ${it.wanted} healthy`, `, ${image(it.image)}`),
-      it.kind === "service" && mayDeploy(app.caller) && serviceActions(it, app)),
+      it.kind === "service" && mayDeploy(app.caller) && serviceActions(it, history, app)),
     h("div", {}, h("h2", {}, "Allocs"), reasons.map(reason), allocs(own, "")),
     h("div", {}, load(app)),
     h("h2", {}, "Output"),
