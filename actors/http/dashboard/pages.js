@@ -8,6 +8,7 @@ import { ask, h, matches, prose, table } from "./dom.js";
 import { button, confirmed, flagged, link, mayDeploy, service, state } from "./parts.js";
 import { SPANS_MS, plots } from "./plots.js";
 import { projectRollbackButton } from "./rollback.js";
+import { deployMarks, serviceLoader, serviceSummary } from "./summary.js";
 import { age, bytes, clock, cores, count, duration, image, number } from "./units.js";
 import { volumes } from "./volumes.js";
 
@@ -24,9 +25,9 @@ const problems = ({ problems: all, silent_nodes }, search) => [
   silent_nodes.length > 0 && h("p", { class: "faint" }, `No answer from ${silent_nodes.join(", ")}: disks and volumes there aren't checked.`),
 ];
 
-function load(app) {
+function load(app, marks = []) {
   const choice = (span) => h("button", { "aria-pressed": String(span === app.span), onclick: () => app.set({ span }) }, duration(span));
-  return [h("div", { class: "row" }, h("h2", {}, "Load"), SPANS_MS.map(choice)), app.load && plots(app.load, app.span)];
+  return [h("div", { class: "row" }, h("h2", {}, "Load"), SPANS_MS.map(choice)), app.load && plots(app.load, app.span, marks)];
 }
 
 function log({ lines, search }) {
@@ -150,16 +151,20 @@ const oneService = (project, name) => ({
   title: `${project}/${name}`,
   plots: `load?of=${project}/${name}`,
   stream: `logs?name=${project}/${name}&follow=true&n=200`,
-  load: () => Promise.all([get(`projects/${project}/services/${name}/why`), get("history")]),
-  view: ([{ service: it, reasons, allocs: own }, history], app) => [
-    h("div", { class: "row" },
-      h("p", { class: "grow" }, state(it.state), it.kind === "service" && `, ${it.healthy} of ${it.wanted} healthy`, `, ${image(it.image)}`),
-      it.kind === "service" && mayDeploy(app.caller) && serviceActions(it, history, app)),
-    h("div", {}, h("h2", {}, "Allocs"), reasons.map(reason), allocs(own, "")),
-    h("div", {}, load(app)),
-    h("h2", {}, "Output"),
-    log(app),
-  ],
+  load: serviceLoader(project, name),
+  view: (data, app) => {
+    const { service: it, reasons, history } = data;
+    return [
+      h("div", { class: "row" },
+        h("p", { class: "grow" }, state(it.state), it.kind === "service" && `, ${it.healthy} of ${it.wanted} healthy`),
+        it.kind === "service" && mayDeploy(app.caller) && serviceActions(it, history, app)),
+      serviceSummary(data),
+      h("div", {}, h("h2", {}, "Allocs"), reasons.map(reason), allocs(data.allocs, "")),
+      h("div", {}, load(app, deployMarks(data))),
+      h("h2", {}, "Output"),
+      log(app),
+    ];
+  },
 });
 
 const routes = {

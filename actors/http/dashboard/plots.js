@@ -3,9 +3,11 @@
 import { h } from "./dom.js";
 import { bytes, clock, cores, duration, number, quantile } from "./units.js";
 
+/** @typedef {{id: number, at: number}} DeployMark `at` is in milliseconds since the epoch. */
+
 export const SPANS_MS = [15 * 60_000, 3_600_000, 4 * 3_600_000];
 
-export function plots(load, longest) {
+export function plots(load, longest, allMarks) {
   if (load.points.length === 0) return h("p", { class: "card faint" }, "Nothing is measured yet. The first points come within a minute.");
   const perSecond = (count) => (count * 1000) / load.step_ms;
   const series = [
@@ -20,14 +22,15 @@ export function plots(load, longest) {
   const points = load.points.filter((point) => Date.parse(point.at) >= end - longest);
   // A short history fills the width too, in whole minutes.
   const span = Math.min(longest, 60_000 * Math.ceil((end - Date.parse(load.points[0].at) + 1) / 60_000));
+  const marks = allMarks.filter(({ at }) => at >= end - span && at <= end);
   const figure = ([name, read, format]) => {
     const values = points.map((point) => ({ at: Date.parse(point.at), value: read(point) })).filter(({ value }) => value != null);
-    return plot(name, values, format, { end, span, step: load.step_ms });
+    return plot(name, values, format, { end, span, step: load.step_ms, marks });
   };
-  return h("div", { class: "plots" }, series.map(figure));
+  return [h("div", { class: "plots" }, series.map(figure)), marks.length > 0 && markLegend(marks)];
 }
 
-function plot(name, values, format, { end, span, step }) {
+function plot(name, values, format, { end, span, step, marks }) {
   const peak = Math.max(0, ...values.map(({ value }) => value));
   const x = (at) => (100 * (at - end + span)) / span;
   const xy = ({ at, value }) => `${x(at).toFixed(2)} ${(100 - (92 * value) / (peak || 1)).toFixed(2)}`;
@@ -43,6 +46,26 @@ function plot(name, values, format, { end, span, step }) {
   return h("figure", {},
     h("figcaption", {}, name, h("strong", {}, latest)),
     h("svg", { viewBox: "0 0 100 100", preserveAspectRatio: "none", role: "img", "aria-label": label },
-      h("path", { class: "area", d: area }), h("path", { class: "curve", d: curve }), values.map(tip)),
+      h("path", { class: "area", d: area }), h("path", { class: "curve", d: curve }), values.map(tip),
+      marks.map((mark) => markLine(mark, x(mark.at)))),
     h("div", { class: "axis" }, h("span", {}, `${duration(span)} ago`), h("span", {}, `peak ${format(peak)}`)));
+}
+
+/**
+ * @param {DeployMark} mark
+ * @param {number} x Percent of the plot's width.
+ * @returns {Element}
+ */
+function markLine({ id, at }, x) {
+  return h("path", { class: "mark", d: `M${x.toFixed(2)} 0V100` }, h("title", {}, `Deploy #${id} at ${clock(at)}`));
+}
+
+/**
+ * Names the marks in text, since tooltips need a mouse.
+ * @param {DeployMark[]} marks
+ * @returns {Element}
+ */
+function markLegend(marks) {
+  const entry = ({ id, at }, index) => [index > 0 && ", ", h("a", { href: `#/deploys/${id}` }, `#${id}`), ` at ${clock(at)}`];
+  return h("p", { class: "detail" }, "Dashed lines mark deploys: ", marks.map(entry));
 }
