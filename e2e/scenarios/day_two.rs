@@ -172,7 +172,7 @@ fn promotes_in_a_browser(team: &Team) -> Result<(), Failed> {
     browser.press("3")?;
     browser.shows(&["notes #5"])?;
     browser.choose("notes #5")?;
-    browser.shows(&["Release <b>5", "By Tester", "env RELEASE", "wait for a promotion"])?;
+    browser.shows(&["Release <b>5", "By Tester", "env RELEASE", "waiting for promotion"])?;
     browser.choose("Promote #5")?;
     browser.choose("Promote")?;
     let deployed = deploy.ended()?;

@@ -13,7 +13,7 @@ export const token = {
 async function request(path, { headers, ...options }) {
   const authorization = `Bearer ${token.get()}`;
   const answer = await fetch(`/v1/${path}`, { ...options, headers: { ...headers, authorization } }).catch(() => {
-    throw new Error(`${location.host} doesn't answer.`);
+    throw new Error(`${location.host} isn't responding.`);
   });
   if (answer.ok) return answer;
   const { message = answer.statusText, reason, hint } = await answer.json().catch(() => ({}));

@@ -22,8 +22,8 @@ const app = {
   },
   // Shows the result of a change.
   async act(request) {
-    app.set({ notice: { text: "Waiting for the cluster's answer…" } });
-    const done = ({ id, project }) => ({ text: id ? `Deploy #${id} of ${project} is under way.` : "Done." });
+    app.set({ notice: { text: "Sending the request…" } });
+    const done = ({ id, project }) => ({ text: id ? `Deploy #${id} of ${project} is in progress.` : "Done." });
     app.set({ notice: await request.then(done, (error) => ({ text: error.message, isBad: true })) });
   },
 };
@@ -70,7 +70,7 @@ async function signIn() {
     open();
   } catch (error) {
     if (error.status === 401 || error.status === 403) signOut(error.message);
-    else app.set({ refusal: `${error.message} Load this page again to try once more.` });
+    else app.set({ refusal: `${error.message} Reload the page to try again.` });
   }
 }
 
@@ -85,7 +85,7 @@ function login() {
   const onsubmit = (event) => {
     event.preventDefault();
     const text = event.target.token.value.trim();
-    if (!/^[!-~]+$/.test(text)) return signOut("A token is one word of letters, digits and signs.");
+    if (!/^[!-~]+$/.test(text)) return signOut("Invalid token: it contains spaces or non-ASCII characters.");
     token.set(text);
     signIn();
   };
@@ -93,14 +93,14 @@ function login() {
     h("h1", {}, "Mill"),
     h("label", { for: "token" }, "Token"),
     h("input", { id: "token", type: "password", required: true, autocomplete: "current-password" }),
-    h("p", { class: "faint" }, prose("`mill ui` opens this page without one. `mill token create --role viewer` makes one that can only look. This tab keeps it until it is closed.")),
+    h("p", { class: "faint" }, prose("Run `mill ui` to sign in automatically, or create a read-only token with `mill token create --role viewer`. The token is stored until you close this tab.")),
     h("button", {}, "Sign in"),
     h("p", { class: "bad", role: "alert" }, app.refusal));
 }
 
 function health() {
   const all = app.problems?.problems;
-  if (app.troubles.problems || !all) return ["faint", "Problems unknown"];
+  if (app.troubles.problems || !all) return ["faint", "Status unknown"];
   const urgent = all.filter((it) => it.is_urgent).length;
   if (all.length === 0) return ["good", "No problems"];
   return urgent ? ["bad", `${count(all.length, "problem")}, ${urgent} urgent`] : ["warn", count(all.length, "problem")];
@@ -120,7 +120,7 @@ function frame() {
         h("span", { class: "faint" }, `${caller.name} (${caller.role}) at ${caller.node}`),
         h("button", { onclick: () => signOut() }, "Sign out")),
       h("nav", {}, Object.keys(PAGES).map(tab))),
-    h("p", { class: "banner bad", role: "alert" }, trouble && prose(`Not current: ${trouble}`)),
+    h("p", { class: "banner bad", role: "alert" }, trouble && prose(`Failed to refresh: ${trouble}`)),
     h("p", { class: `banner ${notice?.isBad ? "bad" : ""}`, role: "status" }, notice && prose(notice.text)),
     h("main", { tabindex: -1, "data-key": location.hash },
       h("div", { class: "row" },

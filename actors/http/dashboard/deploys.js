@@ -22,7 +22,7 @@ function actions(deploy, history, app) {
   const { project, id, state, trials } = deploy;
   if (!mayDeploy(app.caller)) return null;
   if (state === "queued" || state === "running") {
-    const question = trials?.[0].is_canary ? `Promote the canaries of deploy #${id} of ${project}?` : `End the watch of deploy #${id} of ${project}?`;
+    const question = trials?.[0].is_canary ? `Promote the canaries of deploy #${id} of ${project}?` : `End the watch period of deploy #${id} of ${project}?`;
     return [
       trials && [button("Promote", `#${id}`, confirmed(app, question, "Promote", `deploys/${id}/promote`)), " "],
       button("Cancel", `deploy #${id}`, confirmed(app, `Cancel deploy #${id} of ${project}?`, "Cancel the deploy", `deploys/${id}/cancel`)),
@@ -36,10 +36,10 @@ export const deploys = {
   load: () => get("history"),
   view: (all, app) => table(all, {
     Deploy: (it) => h("a", { href: `#/deploys/${it.id}` }, `${it.project} #${it.id}`),
-    What: (it) => describe(it.action),
+    Action: (it) => describe(it.action),
     State: (it) => [state(it.state), it.current && " (current)"],
-    Begun: (it) => age(it.started_at),
-    Took: (it) => it.took_ms != null && duration(it.took_ms),
+    Started: (it) => age(it.started_at),
+    Duration: (it) => it.took_ms != null && duration(it.took_ms),
     By: (it) => it.by,
     "": (it) => actions(it, all, app),
     Details: (it) => [h("div", {}, revision(it.commit)), it.reason ?? (!it.commit && Object.values(it.images).map(image).join(", "))],
@@ -47,13 +47,13 @@ export const deploys = {
 };
 
 function commitCard(commit, previous) {
-  const before = previous && previous.id !== commit.id && `, after ${shortId(previous)}`;
+  const before = previous && previous.id !== commit.id && `. Previous commit: ${shortId(previous)}`;
   return h("div", { class: "card" }, h("p", {}, revision(commit)), h("p", { class: "faint" }, `By ${commit.author}`, before));
 }
 
 function trialCard({ service, is_canary, until }) {
-  const subject = is_canary ? `The canaries of ${service} serve` : `The new replicas of ${service} are watched`;
-  return h("p", { class: "card mild" }, `${subject}, ${until ? `which ends ${age(until)}` : "and wait for a promotion"}.`);
+  const subject = is_canary ? `The canaries of ${service} are serving traffic` : `The new replicas of ${service} are being monitored`;
+  return h("p", { class: "card mild" }, `${subject}. `, until ? `This phase ends ${age(until)}.` : "The deploy is waiting for promotion.");
 }
 
 export const oneDeploy = (id) => ({

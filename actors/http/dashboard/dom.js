@@ -36,7 +36,7 @@ export const prose = (text) => text.split("`").map((part, index) => (index % 2 ?
 export function table(items, columns, { search = "", ifEmpty = "None." } = {}) {
   const cells = (item) => Object.entries(columns).map(([head, cell]) => h("td", { "data-label": head }, cell(item)));
   const rows = items.map(cells).filter((row) => matches(row.map((cell) => cell.textContent).join(" "), search));
-  if (rows.length === 0) return h("p", { class: "card faint" }, items.length ? "No row has this text." : prose(ifEmpty));
+  if (rows.length === 0) return h("p", { class: "card faint" }, items.length ? "No matching rows." : prose(ifEmpty));
   const heads = Object.keys(columns).map((head) => h("th", { scope: "col" }, head));
   return h("table", {}, h("thead", {}, h("tr", {}, heads)), h("tbody", {}, rows.map((row) => h("tr", {}, row))));
 }

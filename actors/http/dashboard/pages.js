@@ -21,20 +21,20 @@ function problem({ is_urgent, what, hint, project, service: name, deploy }) {
 
 const problems = ({ problems: all, silent_nodes }, search) => [
   all.filter((it) => matches(it.what, search)).map(problem),
-  all.length === 0 && h("p", { class: "card good" }, "Nothing is wrong."),
-  silent_nodes.length > 0 && h("p", { class: "faint" }, `No answer from ${silent_nodes.join(", ")}: disks and volumes there aren't checked.`),
+  all.length === 0 && h("p", { class: "card good" }, "No problems detected."),
+  silent_nodes.length > 0 && h("p", { class: "faint" }, `No response from ${silent_nodes.join(", ")}: disks and volumes there aren't checked.`),
 ];
 
 function load(app, marks = []) {
   const choice = (span) => h("button", { "aria-pressed": String(span === app.span), onclick: () => app.set({ span }) }, duration(span));
-  return [h("div", { class: "row" }, h("h2", {}, "Load"), SPANS_MS.map(choice)), app.load && plots(app.load, app.span, marks)];
+  return [h("div", { class: "row" }, h("h2", {}, "Metrics"), SPANS_MS.map(choice)), app.load && plots(app.load, app.span, marks)];
 }
 
 function log({ lines, search }) {
   // Escape sequences mean nothing to a browser.
   const plain = (text) => text.replace(/\x1b\[[0-?]*[ -/]*[@-~]/g, "");
   const shown = lines.map((line) => `${clock(line.at)} ${line.alloc} ${plain(line.text)}`).filter((line) => matches(line, search));
-  return h("pre", { class: "log", tabindex: 0, "aria-label": "Output" }, h("span", {}, shown.join("\n") || "No output."));
+  return h("pre", { class: "log", tabindex: 0, "aria-label": "Logs" }, h("span", {}, shown.join("\n") || "No logs."));
 }
 
 const services = (all, { search }) => table(all, {
@@ -46,7 +46,7 @@ const services = (all, { search }) => table(all, {
   Memory: (it) => bytes(it.used?.memory),
   Deployed: (it) => age(it.deployed_at),
   Image: (it) => image(it.image),
-}, { search, ifEmpty: "No services yet: `mill up` deploys some." });
+}, { search, ifEmpty: "No services yet. Deploy one with `mill up`." });
 
 const nodes = (all, { search }) => table(all, {
   Node: (it) => link("nodes", it.name),
@@ -68,7 +68,7 @@ const allocs = (all, search) => table(all, {
   Restarts: (it) => it.restarts,
   CPU: (it) => cores(it.used?.cpu),
   Memory: (it) => bytes(it.used?.memory),
-}, { search, ifEmpty: "Nothing runs." });
+}, { search, ifEmpty: "No running allocs." });
 
 function reason({ what, nodes, log_tail, hint }) {
   return h("div", { class: "card mild" }, h("p", {}, prose(what)),
@@ -93,7 +93,7 @@ function serviceActions({ project, name, wanted }, history, app) {
 
 function certificate({ until, exemption, failure }) {
   if (until) return flagged(Date.parse(until) < Date.now(), `${Date.parse(until) < Date.now() ? "expired" : "expires"} ${age(until)}`);
-  return exemption ? "self-signed" : flagged(failure, failure ? "the order failed" : "being ordered");
+  return exemption ? "self-signed" : flagged(failure, failure ? "issuance failed" : "pending");
 }
 
 const flatten = (actor, depth = 0) => [{ ...actor, depth }, ...actor.children.flatMap((child) => flatten(child, depth + 1))];
@@ -102,11 +102,11 @@ function actors([trees, all], app) {
   const restart = ({ path }) => confirmed(app, `Restart ${path} of ${trees.node}?`, "Restart", `actors/restart?node=${trees.node}`, { path });
   return [
     h("p", { class: "row" }, all.map(({ name }) => (name === trees.node ? h("strong", {}, name) : link("actors", name)))),
-    trees.plane_problem && h("p", { class: "card urgent" }, `The plane doesn't answer: ${trees.plane_problem}`),
+    trees.plane_problem && h("p", { class: "card urgent" }, `The data plane isn't responding: ${trees.plane_problem}`),
     table([trees.daemon, trees.plane].filter(Boolean).flatMap((root) => flatten(root)), {
       Actor: (it) => h("span", { class: "tree", title: JSON.stringify(it.observed) }, "  ".repeat(it.depth) + it.path.split("/").at(-1)),
       State: (it) => (it.busy_with ? flagged(true, `busy with ${it.busy_with.message}`) : state(it.status)),
-      Waiting: (it) => it.mailbox_depth,
+      Queued: (it) => it.mailbox_depth,
       Rate: (it) => `${number(it.rate)}/s`,
       P99: (it) => it.handled > 0 && duration(it.p99_us / 1000),
       Restarts: (it) => it.restarts,
@@ -126,9 +126,9 @@ const applications = (projects, all, { search }) => table(projects.filter((it) =
   Application: (it) => [link("services", it.name), it.preview && h("span", { class: "faint" }, " preview")],
   State: (it) => applicationState(it, all),
   Address: (it) => addressList(it.addresses ?? []),
-  Deployed: (it) => (it.deploying ?? it.current) && h("a", { href: `#/deploys/${it.deploying ?? it.current}` }, it.deploying ? "now" : age(it.deployed_at)),
+  Deployed: (it) => (it.deploying ?? it.current) && h("a", { href: `#/deploys/${it.deploying ?? it.current}` }, it.deploying ? "in progress" : age(it.deployed_at)),
   Commit: (it) => revision(it.commit),
-}, { search, ifEmpty: "No applications yet: `mill up` deploys one." });
+}, { search, ifEmpty: "No applications yet. Deploy one with `mill up`." });
 
 const overview = {
   title: "Overview",
@@ -161,7 +161,7 @@ const oneService = (project, name) => ({
       serviceSummary(data),
       h("div", {}, h("h2", {}, "Allocs"), reasons.map(reason), allocs(data.allocs, "")),
       h("div", {}, load(app, deployMarks(data))),
-      h("h2", {}, "Output"),
+      h("h2", {}, "Logs"),
       log(app),
     ];
   },
@@ -173,7 +173,7 @@ const routes = {
   view: ([all, ports], { search }) => [
     table(all, {
       Route: (it) => it.host + it.path,
-      Service: (it) => (it.redirect ? `to ${it.redirect}` : [service(it.service), it.in_maintenance && " (maintenance)"]),
+      Service: (it) => (it.redirect ? `redirects to ${it.redirect}` : [service(it.service), it.in_maintenance && " (maintenance)"]),
       Healthy: (it) => !it.redirect && flagged(it.healthy === 0, it.healthy),
       Requests: (it) => `${number(it.last_minute.requests / 60)}/s`,
       Errors: ({ last_minute: { errors, requests } }) => flagged(errors > 0, `${number((100 * errors) / (requests || 1))} %`),
@@ -194,7 +194,7 @@ const events = {
   view: (_, { lines, search }) => table(lines.toReversed(), {
     Time: (it) => h("span", { title: it.at }, clock(it.at)),
     Event: (it) => flagged(/fail|lost|unhealthy/.test(it.kind), it.kind),
-    Of: (it) => it.alloc ?? ([it.project, it.service].filter(Boolean).join("/") || it.node),
+    Subject: (it) => it.alloc ?? ([it.project, it.service].filter(Boolean).join("/") || it.node),
     Message: (it) => it.message,
   }, { search }),
 };
@@ -202,7 +202,7 @@ const events = {
 const oneNode = (name) => ({
   title: name,
   load: () => get("allocs"),
-  view: (all, { search }) => [allocs(all.filter((it) => it.node === name), search), h("p", {}, h("a", { href: `#/actors/${name}` }, "Its actors"))],
+  view: (all, { search }) => [allocs(all.filter((it) => it.node === name), search), h("p", {}, h("a", { href: `#/actors/${name}` }, "Actors on this node"))],
 });
 
 // The pages of the navigation, by the first word of their address. Each takes the further words.
@@ -217,4 +217,4 @@ export const PAGES = {
   actors: (node) => ({ title: "Actors", load: () => Promise.all([get(node ? `actors?node=${node}` : "actors"), get("nodes")]), view: actors }),
 };
 
-export const logs = (alloc) => ({ title: `Output of ${alloc}`, stream: `logs?name=${alloc}&follow=true&n=500`, view: (_, app) => log(app) });
+export const logs = (alloc) => ({ title: `Logs of ${alloc}`, stream: `logs?name=${alloc}&follow=true&n=500`, view: (_, app) => log(app) });

@@ -8,7 +8,7 @@ import { bytes, clock, cores, duration, number, quantile } from "./units.js";
 export const SPANS_MS = [15 * 60_000, 3_600_000, 4 * 3_600_000];
 
 export function plots(load, longest, allMarks) {
-  if (load.points.length === 0) return h("p", { class: "card faint" }, "Nothing is measured yet. The first points come within a minute.");
+  if (load.points.length === 0) return h("p", { class: "card faint" }, "No metrics yet. The first data points appear within a minute.");
   const perSecond = (count) => (count * 1000) / load.step_ms;
   const series = [
     ["CPU", (point) => point.cpu, (value) => `${cores(value)} cores`],

@@ -17,7 +17,7 @@ export function duration(ms) {
 
 export function age(time) {
   const ms = Date.now() - Date.parse(time);
-  if (Math.abs(ms) < 1000) return "now";
+  if (Math.abs(ms) < 1000) return "just now";
   const span = duration(Math.floor(Math.abs(ms) / 1000) * 1000);
   return ms > 0 ? `${span} ago` : `in ${span}`;
 }

@@ -61,7 +61,7 @@ pub(super) fn finds_and_acts(
         fits(&browser)?;
     }
     browser.choose("shop/worker")?;
-    browser.shows(&[MARKUP, "Output"])?;
+    browser.shows(&[MARKUP, "Logs", "Last crash"])?;
     fits(&browser)?;
     let page = browser.text()?;
     expect(
