@@ -14,7 +14,7 @@ export const state = (word) => h("span", { class: Object.keys(STATES).find((tone
 export const flagged = (isBad, text) => h("span", { class: isBad && "bad" }, text);
 export const link = (page, ...names) => h("a", { href: `#/${page}/${names.join("/")}` }, names.join("/"));
 export const service = ({ project, name }) => link("services", project, name);
-export const button = (label, key, onclick) => h("button", { "data-key": key, "aria-label": `${label} ${key}`, onclick }, label);
+export const button = (label, key, onclick) => h("button", { "data-key": `${label} ${key}`, "aria-label": `${label} ${key}`, onclick }, label);
 export const mayDeploy = ({ role }) => role === "deployer" || role === "admin";
 
 /**
