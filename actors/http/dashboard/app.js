@@ -23,7 +23,7 @@ const app = {
   // Shows the result of a change.
   async act(request) {
     app.set({ notice: { text: "Sending the request…" } });
-    const done = ({ id, project }) => ({ text: id ? `Deploy #${id} of ${project} is in progress.` : "Done." });
+    const done = ({ id, project }) => ({ text: id ? `Deploy #${id} of ${project} was submitted.` : "Done." });
     app.set({ notice: await request.then(done, (error) => ({ text: error.message, isBad: true })) });
   },
 };
