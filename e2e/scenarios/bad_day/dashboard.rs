@@ -1,16 +1,15 @@
 //! The bad day in a browser, by keyboard alone.
 
-use std::fs;
 use std::path::Path;
 
-use super::{MARKUP, SENTENCES, picture_file};
+use super::{MARKUP, SENTENCES};
 use crate::harness::browser::{Browser, ENTER};
 use crate::harness::cli::Mill;
 use crate::harness::failed::expect;
 use crate::harness::http::Answer;
 use crate::harness::json::Fields as _;
 use crate::harness::world::SETTLES_WITHIN;
-use crate::harness::{Context as _, Failed, PollResult, until};
+use crate::harness::{Failed, PollResult, until};
 
 /// The key of each page, and texts that it has.
 const PAGES: [(&str, [&str; 2]); 7] = [
@@ -51,7 +50,6 @@ pub(super) fn finds_and_acts(
             labels,
         ))
     })?;
-    save(&browser, "dashboard.png", visit)?;
 
     browser.resize(390, 844)?;
     fits(&browser)?;
@@ -88,15 +86,4 @@ fn fits(browser: &Browser) -> Result<(), Failed> {
     let excess =
         browser.evaluate("document.documentElement.scrollWidth - document.documentElement.clientWidth")?;
     expect(excess == 0, "the page is no wider than the screen", (browser.evaluate("location.hash")?, excess))
-}
-
-/// The plots get some more points first.
-fn save(browser: &Browser, name: &str, visit: impl Fn() -> Result<Answer, Failed>) -> Result<(), Failed> {
-    let Some(path) = picture_file(name) else { return Ok(()) };
-    until("the plots are curves", SETTLES_WITHIN * 4, || {
-        visit()?;
-        let points = browser.evaluate("document.querySelector('svg').querySelectorAll('rect').length")?;
-        Ok(PollResult::at(points.as_u64() > Some(4), points))
-    })?;
-    fs::write(path, browser.picture()?).or_fail("a picture")
 }

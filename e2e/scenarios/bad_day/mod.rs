@@ -1,7 +1,7 @@
 //! A node is down, a volume is full, a replica keeps failing, a certificate has expired and a deploy has failed. An operator finds
 //! each on the first screen of the console, of the dashboard and of Prometheus' alerts, and is notified.
 //!
-//! With `UPDATE_GOLDEN=1` it writes the pictures of docs/operate/monitoring.md.
+//! With `UPDATE_GOLDEN=1` it writes the console pictures of docs/operate/monitoring.md.
 
 mod console;
 mod dashboard;
