@@ -3,7 +3,6 @@
 use std::path::Path;
 use std::process::Command;
 
-use base64::Engine as _;
 use serde_json::{Value, json};
 
 use super::json::Fields as _;
@@ -89,12 +88,6 @@ impl Browser {
     /// Returns the exceptions, violations of the content security policy and failed requests since the last call.
     pub fn errors(&self) -> Result<Vec<Value>, Failed> {
         Ok(self.post("se/log", &json!({ "type": "browser" }))?.list("")?.to_vec())
-    }
-
-    /// Returns the screen as PNG.
-    pub fn picture(&self) -> Result<Vec<u8>, Failed> {
-        let picture = call("GET", &format!("session/{}/screenshot", self.session), &Value::Null)?;
-        base64::engine::general_purpose::STANDARD.decode(picture.text("")?).or_fail("a picture")
     }
 
     fn post(&self, path: &str, body: &Value) -> Result<Value, Failed> {

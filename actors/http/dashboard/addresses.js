@@ -1,11 +1,10 @@
-// Sorts and shows the addresses of a project, as `/v1/projects` lists them.
+// Sorts and shows the addresses of a project or a service.
 
 import { h } from "./dom.js";
 
 // The address of a published port has a port number. That of a route has none.
 const PUBLISHED_PORT = /^(?:https?:\/\/)?(?:[\d.]+|\[[^\]]+\]):(\d+)/;
 const LOOPBACK = /^(?:https?:\/\/)?(?:127\.[\d.]+|\[::1\]):/;
-const IP_ORIGIN = /^http:\/\/(?:[\d.]+|\[[^\]]+\])(?=\/|$)/;
 // A wildcard host can't be opened.
 const WEB_URL = /^https?:\/\/[^*]+$/;
 
@@ -16,27 +15,6 @@ const WEB_URL = /^https?:\/\/[^*]+$/;
  */
 export function addressList(addresses) {
   return [...new Set(addresses)].sort((a, b) => rank(a) - rank(b)).map(addressLine);
-}
-
-/**
- * Selects a service's addresses from those of its project. Only the project's list has the schemes and a node's public address.
- * @param {string[]} addresses
- * @param {string[]} routes The service's routes, each as host and path.
- * @param {{number: number, protocol: string}[]} ports The service's published ports.
- * @returns {string[]}
- */
-export function serviceAddresses(addresses, routes, ports) {
-  const targets = routes.map((route) => route.replace(/\/+$/, ""));
-  return addresses.filter((address) => {
-    const number = address.match(PUBLISHED_PORT)?.[1];
-    if (number) {
-      const protocol = address.endsWith("/udp") ? "udp" : "tcp";
-      return ports.some((port) => port.number === Number(number) && port.protocol === protocol);
-    }
-
-    // A route for the host `*` is listed with a node's IP address.
-    return targets.includes(address.replace(/^https?:\/\//, "")) || targets.includes(address.replace(IP_ORIGIN, "*"));
-  });
 }
 
 /**

@@ -1,6 +1,6 @@
 // Loads and shows the summary of a service: its addresses, deploys, commit and last crash.
 
-import { addressList, serviceAddresses } from "./addresses.js";
+import { addressList } from "./addresses.js";
 import { get } from "./api.js";
 import { lastCrash } from "./crashes.js";
 import { revision } from "./deploys.js";
@@ -15,8 +15,6 @@ import { image } from "./units.js";
  * @property {object} service
  * @property {object[]} allocs
  * @property {object[]} reasons
- * @property {object} [project]
- * @property {{number: number, protocol: string}[]} ports
  * @property {import("./rollback.js").Deploy[]} history
  * @property {ServiceEvent[]} events
  */
@@ -37,10 +35,8 @@ export function serviceLoader(project, name) {
   let lastEventId = 0;
 
   return async () => {
-    const [why, projects, ports, history, newEvents] = await Promise.all([
+    const [why, history, newEvents] = await Promise.all([
       get(`projects/${project}/services/${name}/why`),
-      get("projects"),
-      get("ports"),
       get("history"),
       get(`events?since_id=${lastEventId}`),
     ]);
@@ -49,14 +45,7 @@ export function serviceLoader(project, name) {
     events = [...events, ...ownEvents].slice(-EVENTS_MAX);
     lastEventId = newEvents.at(-1)?.id ?? lastEventId;
 
-    const ownPorts = ports.filter(({ service }) => service.project === project && service.name === name);
-    return {
-      ...why,
-      project: projects.find((it) => it.name === project),
-      ports: ownPorts.map((it) => it.listen.at),
-      history,
-      events,
-    };
+    return { ...why, history, events };
   };
 }
 
@@ -64,11 +53,9 @@ export function serviceLoader(project, name) {
  * @param {ServiceData} data
  * @returns {Element}
  */
-export function serviceSummary({ service, allocs, project, ports, history, events }) {
-  const addresses = serviceAddresses(project?.addresses ?? [], service.routes ?? [], ports);
+export function serviceSummary({ service, allocs, history, events }) {
+  const addresses = service.urls ?? [];
   const deploy = history.find((it) => it.id === service.deploy);
-  // If the service's deploy has left the history, the project's current commit still has the same config for it.
-  const commit = deploy ? deploy.commit : project?.commit;
   const crash = lastCrash(allocs, events);
 
   return h("dl", { class: "card" },
@@ -76,7 +63,7 @@ export function serviceSummary({ service, allocs, project, ports, history, event
       addresses.length > 0 ? addressList(addresses) : h("div", { class: "faint" }, "no route or published port"),
       service.address && h("div", { class: "detail" }, `${service.address} (internal)`)),
     field("Deploy", deploy ? h("a", { href: `#/deploys/${deploy.id}` }, `#${deploy.id}`) : `#${service.deploy}`, ", ", timestamp(service.deployed_at)),
-    field("Commit", revision(commit) ?? h("span", { class: "faint" }, "none recorded")),
+    field("Commit", revision(service.commit) ?? h("span", { class: "faint" }, "none recorded")),
     field("Image", image(service.image)),
     field("Last crash", crash ? crashNote(crash) : h("span", { class: "faint" }, "none recorded")));
 }
