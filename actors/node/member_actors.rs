@@ -11,6 +11,7 @@ use mill_drivers::mesh::{MeshError, MeshKeys, PlaneMesh};
 use mill_drivers::node_directory::{self, Identity, TlsPublicKey};
 use mill_drivers::node_drivers::{Drivers, NodeDrivers};
 use mill_drivers::random::Random as _;
+use mill_drivers::seal::Seal as _;
 use mill_gossip::machine_probes;
 use mill_model::networks::{is_reachable, unique_local};
 use mill_model::{MeshPublicKey, NodeId, mesh};
@@ -135,6 +136,8 @@ impl<O: NodeDrivers> Node<O> {
         identity: Identity,
     ) -> Result<Arc<MemberContext<O>>, Crash> {
         let Args { settings, home, outside, published, .. } = self.args.clone();
+        // A node that has left a cluster and joined again would otherwise keep its former key.
+        outside.drivers().seal().reload();
         let (own_keys, timings) = (home.keys()?, Arc::clone(&self.timings));
         // Without a mesh the key is needed too: the cluster's new keys are encrypted for it.
         if identity.mesh.is_some() || is_reachable(&identity.address()) {

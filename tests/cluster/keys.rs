@@ -230,3 +230,20 @@ async fn external_account_outlives_the_cluster_key_that_it_was_encrypted_with() 
     })
     .await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn node_that_joins_again_uses_the_present_key() {
+    let town = town(3, 47).await;
+    set(&town.machines[2].api(), "shop/before", "one").await;
+    remove(&town, 0, 2).await;
+    super::leaving::is_nobody(&town.machines[2]).await;
+    has_new_keys(&town, 0).await;
+    town.join(2, 0).await.unwrap();
+    town.agrees().await;
+
+    set(&town.machines[2].api(), "shop/after", "two").await;
+    for (number, secret, value) in [(2, "shop/before", b"one"), (0, "shop/after", b"two")] {
+        let read = town.machines[number].api().consistent().secret_value(&id(secret), None).await.unwrap();
+        assert_eq!(read.bytes().expose(), value);
+    }
+}
