@@ -58,7 +58,7 @@ use crate::{DataCommand, NewDeploy};
 /// 25. AppArmor profiles, log sizes, MTUs and mount propagation of containers. IPv6 in private mode.
 /// 26. Builders. Imports of anonymous volumes.
 /// 27. Deploys with run actions, also for tasks. Optional dependencies, and restarts with a dependency. One-off containers.
-///     Variables in origins.
+///     Variables in origins. Domains that outlast a project's volumes.
 pub const LEVEL: u32 = 27;
 
 /// The first at which a node may say what it is known by in the mesh.

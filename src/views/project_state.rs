@@ -142,8 +142,8 @@ fn free_unused_name(cluster: &Cluster, project: &ProjectName, state: &mut Deploy
         || !state.anonymous_volumes.is_empty()
         || state.services.values().chain(state.storage.values()).any(|it| !it.mounts.is_empty());
     if !is_deployed && !has_data && cluster.active_deploy(project).is_none() {
-        // The name is free for another project. A preview stays one, so that its secrets and images can be purged.
-        state.origin.take_if(|origin| origin.preview.is_none());
+        // The name is free for another project, unless it has a domain. A preview stays one, so that its secrets and images can be purged.
+        state.origin.take_if(|origin| origin.preview.is_none() && origin.domains.is_empty());
         state.services.clear();
         state.storage.clear();
     }

@@ -365,3 +365,16 @@ fn env_file_of_another_machine_drops_no_password_silently() {
         assert!(output.contains("warning: db loses DB_PASSWORD"), "{output}");
     });
 }
+
+#[test]
+fn domain_outlasts_the_volumes() {
+    run_test(async || {
+        let project =
+            Project::new("services: {web: {image: registry.test/web:v1, expose: [80], volumes: [/data]}}")
+                .await;
+        for line in ["deploy --domain notes.localhost", "compose down -v", "compose up -d"] {
+            project.starts(line).await;
+        }
+        assert_eq!(project.node.api().routes().await.unwrap()[0].host, "notes.localhost");
+    });
+}

@@ -4,6 +4,7 @@ use mill_model::choices::DeployChoices;
 use mill_model::compose::ProjectOrigin;
 use mill_model::{ProjectName, VolumeId};
 
+use crate::level::RUN_ACTIONS;
 use crate::{ApplyResult, Cluster, CommandOutput, Rejected};
 
 impl Cluster {
@@ -33,8 +34,10 @@ impl Cluster {
             return;
         }
         if !self.projects.contains_key(project) && !self.volumes.keys().any(|id| id.project == *project) {
-            // After `down --volumes`, a script must not publish the ports that a user has closed.
-            if self.choices(project).is_empty() {
+            // After `down --volumes`, a script must not publish the ports that a user has closed, or lose the domain.
+            let has_domain = self.level >= RUN_ACTIONS
+                && self.origins.get(project).is_some_and(|origin| !origin.domains.is_empty());
+            if self.choices(project).is_empty() && !has_domain {
                 self.origins.remove(project);
             }
             self.storage.remove(project);
