@@ -5,10 +5,11 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use futures::future::join_all;
 use mill_api::backups::{self, Store, StoreRequest, StoredBackup};
 use mill_api::endpoint::EmptyAnswer;
 use mill_api::secrets::Value;
-use mill_api::{ApiError, Code};
+use mill_api::{ApiError, ClientError, Code};
 use mill_control::backups::{History, Trouble, is_wanted, series, set_of, state_due, troubles};
 use mill_drivers::backup_file::StateKey;
 use mill_drivers::seal::Seal as _;
@@ -246,7 +247,27 @@ async fn set<B: Backend>(
     let cluster = server
         .readable(|cluster| cluster.backup_store.as_ref().is_some_and(|it| it.location == access.location))
         .await?;
-    describe(&server, &cluster, opened.is_new)
+    let mut store = describe(&server, &cluster, opened.is_new)?;
+    if matches!(access.location.parse(), Ok(Location::Directory(_))) {
+        store.problems.extend(unshared(&server, &cluster).await);
+    }
+    Ok(store)
+}
+
+/// Names the nodes that don't find the repository. The directory is then likely on one node's disk, and is lost with that node.
+async fn unshared<B: Backend>(server: &Server<B>, cluster: &Cluster) -> Option<String> {
+    let mut questions = vec![];
+    for (id, node) in cluster.nodes.iter().filter(|(_, node)| node.facts.name != server.node_name()) {
+        let Ok(api) = server.api_of(*id) else { continue };
+        questions.push(async move {
+            let answer =
+                timeout(server.timings.ask_deadline, api.consistent().call(backups::LIST, &(), &())).await;
+            matches!(answer, Ok(Err(ClientError::Refused(error))) if error.code == Code::Conflict)
+                .then_some(node.facts.name.as_str())
+        });
+    }
+    let names: Vec<&str> = join_all(questions).await.into_iter().flatten().collect();
+    (!names.is_empty()).then(|| format!("{} can't use this repository. If it is on the disk of {}, the backups are lost with that node: mount one shared directory on every node, or use SFTP or S3", names.join(", "), server.node_name()))
 }
 
 /// Returns the cluster's store at this location, without its credentials. Setting a troubled store again has it pruned at once.

@@ -98,12 +98,13 @@ async fn set(ui: &mut Ui<'_>, api: &Api, args: &SetArgs) -> Result<(), CliError>
     }
     let request = request(&args.location, login, &typed);
     let store = api.call(SET_STORE, &(), &request).await?;
+    store.problems.iter().try_for_each(|problem| ui.say(&format!("warning: {problem}")))?;
     let store = schedule::offer(ui, api, store, args.schedule.as_deref()).await?;
     ui.answer(&store, |store, _| {
         let what = if store.created { "a new repository" } else { "the repository" };
         format!(
             "backups go to {what} at {}\n{}Keep the passphrase outside the cluster: you need it to \
-         restore them if the cluster is lost.\n",
+         restore backups if the cluster is lost.\n",
             store.location,
             store.schedule.as_ref().map(schedule::render).unwrap_or_default()
         )

@@ -58,7 +58,7 @@ impl Files for Directory {
     fn create(&self) -> io::Result<()> {
         if !self.0.is_dir() {
             return Err(io::Error::other(format!(
-                "there is no directory {}: make it, or mount it",
+                "there is no directory {}: mount or create it, preferably on storage outside the cluster",
                 self.0.display()
             )));
         }
