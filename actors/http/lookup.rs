@@ -14,9 +14,9 @@ use super::refusal::no_such_deploy;
 pub(super) fn node<'a>(cluster: &'a Cluster, name: &NodeName) -> Result<&'a mill_fsm::Node, ApiError> {
     cluster.node_named(name).ok_or_else(|| {
         let similar = closest(name.as_str(), cluster.nodes.values().map(|node| node.facts.name.to_string()));
-        ApiError::new(Code::NotFound, format!("there is no node `{name}`")).hint(match similar.first() {
-            Some(similar) => format!("did you mean `{similar}`?"),
-            None => "`mill nodes` lists the nodes".to_owned(),
+        ApiError::new(Code::NotFound, format!("there is no node `{name}`")).hint(match similar.as_slice() {
+            [] => "`mill nodes` lists the nodes".to_owned(),
+            similar => format!("did you mean `{}`?", similar.join("` or `")),
         })
     })
 }

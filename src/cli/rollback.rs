@@ -7,6 +7,7 @@ use mill_model::DeployId;
 
 use super::connection::ConnectionArgs;
 use super::error::CliError;
+use super::exit::Exit;
 use super::follow;
 use super::invocation::Invocation;
 use super::project::rollback;
@@ -50,7 +51,13 @@ pub(crate) async fn run(
     let api = &invocation.api()?;
     let project =
         super::workload::project(api, invocation, args.project.as_deref().or(args.project_option.as_deref()))
-            .await?;
+            .await
+            .map_err(|error| match error.exit {
+                Exit::Refused if args.project.is_some() => {
+                    error.because("a rollback applies to a whole project, and `--to N` selects the deploy")
+                }
+                _ => error,
+            })?;
     crate::target_line::announce(ui, Some(&project.name))?;
     let deploy = rollback::begin(ui, api, &project.name, args.to, args.yes).await?;
     follow::begun(ui, api, &deploy, args.detach).await?;

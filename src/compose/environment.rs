@@ -396,7 +396,7 @@ pub(crate) fn undefined(name: &str, projects: &BTreeMap<String, ProjectName>, at
     let problem =
         RawDiagnostic::new(Code::UndefinedName, at, format!("there is no environment {}", quote(name)));
     match names.first() {
-        None => problem.hint("define it below `environments` in the top-level `x-mill`"),
+        None => problem.hint("define environments in the file, as in `x-mill: {environments: {production: {}, staging: {}}}`; `--env NAME --like staging` then creates a preview"),
         Some(_) => problem
             .because(format!("the file defines {}", listed(&names)))
             .hint("name one of them, or create a preview with `--env NAME --like ENVIRONMENT`")

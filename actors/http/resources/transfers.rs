@@ -38,7 +38,7 @@ pub(in crate::http) fn refused(refusal: &DataRefusal) -> ApiError {
             (Code::Conflict, "check `mill volume list`, and try again if needed".to_owned())
         }
         DataRefusal::NoProvider => {
-            (Code::Conflict, "an admin sets one: `mill provider set digitalocean`, or `hetzner`".to_owned())
+            (Code::Conflict, "as an admin, run `mill provider set digitalocean`, or `hetzner`".to_owned())
         }
         DataRefusal::ProviderUsed(id) => (Code::Conflict, format!("run `mill volume delete {id}` first")),
         DataRefusal::OtherKind { volume, .. } => (
@@ -77,7 +77,7 @@ pub(in crate::http) fn refused(refusal: &DataRefusal) -> ApiError {
             ),
         ),
         DataRefusal::NoStore => {
-            (Code::Conflict, "an admin sets one: `mill backup store set LOCATION`".to_owned())
+            (Code::Conflict, "as an admin, run `mill backup store set LOCATION`".to_owned())
         }
     };
     ApiError::new(code, refusal.to_string()).hint(hint)

@@ -315,7 +315,7 @@ async fn what_makes_no_sense_as_things_stand_is_a_conflict_with_a_way_out() {
     let error = refused(api.rollback(&shop(), Some(failed.id)).await);
     assert_eq!(
         (error.code, error.reason.as_deref()),
-        (Code::Conflict, Some("it ended failed: its config never ran in full"))
+        (Code::Conflict, Some("its result is `failed`, so its config never ran in full"))
     );
     assert_eq!(refused(api.rollback(&shop(), Some(DeployId(99))).await).code, Code::NotFound);
     let error = refused(api.rollback(&shop(), None).await);

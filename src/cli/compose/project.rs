@@ -142,8 +142,9 @@ impl ComposeFiles {
         {
             error = error.because(format!("{} is read only if `-f` names it too", skipped.display()));
         }
-        error.findings(findings)
-            .hint("fix the errors above, or name the services that can run: `mill up SERVICE…`; nothing was changed")
+        error.findings(findings).hint(
+            "fix the errors above; `mill up SERVICE…` skips those of other services; nothing was changed",
+        )
     }
 
     /// Its name in messages.

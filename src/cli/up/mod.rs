@@ -32,7 +32,7 @@ const ATTACH_LINES: u64 = 100;
 /// Reads the Compose file, builds and deploys the changed services, waits until they are healthy, and prints their
 /// addresses. Services removed from the file are stopped. Passwords from `.env` are stored as secrets.
 ///
-/// Ctrl-C leaves the deploy running, and the next `mill up` waits for it. On a machine without a cluster, the command
+/// Ctrl-C leaves the deploy running, and the next `mill up` waits for it. If a local daemon has no cluster, the command
 /// offers to create one.
 #[derive(Debug, Args)]
 pub(crate) struct UpArgs {

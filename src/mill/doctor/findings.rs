@@ -171,12 +171,12 @@ fn volumes(mkfs: bool, loops: bool) -> Finding {
         (true, true) => Finding::ok(Check::Volumes, "can be created"),
         (false, _) => Finding::warn(
             Check::Volumes,
-            "mkfs.ext4 not found: services with volumes can't start",
+            "mkfs.ext4 not found: volumes with a size can't be mounted",
             "`apt-get install e2fsprogs`",
         ),
         (true, false) => Finding::warn(
             Check::Volumes,
-            "no loop devices: services with volumes can't start",
+            "no loop devices: volumes with a size can't be mounted",
             "run `modprobe loop`, and add the module to /etc/modules",
         ),
     }

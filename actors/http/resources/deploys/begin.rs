@@ -79,7 +79,7 @@ async fn rollback<B: Backend>(
 /// A deploy of the history that can be gone back to.
 fn past(project: &Project, id: DeployId) -> Result<&DeployRecord, ApiError> {
     let name = &project.name;
-    let history = || format!("`mill history {name}` lists the deploys that succeeded");
+    let history = || format!("`mill history {name}` shows which deploys succeeded");
     let past = project.history.iter().find(|past| past.deploy == id).ok_or_else(|| {
         ApiError::new(Code::NotFound, format!("the history of `{name}` has no deploy #{id}"))
             .because(
@@ -95,7 +95,7 @@ fn past(project: &Project, id: DeployId) -> Result<&DeployRecord, ApiError> {
         Outcome::Succeeded => Ok(past),
         outcome => Err(ApiError::new(Code::Conflict, format!("can't roll back to deploy #{id}"))
             .because(format!(
-                "it ended {}: its config never ran in full",
+                "its result is `{}`, so its config never ran in full",
                 mill_views::deploys::ended(outcome).as_str()
             ))
             .hint(history())),

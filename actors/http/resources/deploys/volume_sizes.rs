@@ -38,7 +38,7 @@ pub(super) async fn check<B: Backend>(
         target.services.iter().filter(|it| !it.backups.is_empty() && cluster.backup_store.is_none())
     {
         let message = "it isn't backed up until the cluster has a store".to_owned();
-        let hint = Some("an admin sets one: `mill backup store set LOCATION`".to_owned());
+        let hint = Some("as an admin, run `mill backup store set LOCATION`".to_owned());
         notes.entry(service.name.clone()).or_default().push(Warning {
             code: WarningCode::NoBackupStore,
             diagnostic: None,
