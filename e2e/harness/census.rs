@@ -170,7 +170,12 @@ fn mapped(map: &str) -> Result<usize, Failed> {
     let is_it = |path: &PathBuf| {
         path.file_name().and_then(|name| name.to_str()).is_some_and(|name| name.ends_with(&format!("_{map}")))
     };
-    let pin = files(Path::new(PINS)).into_iter().find(is_it).or_fail(format_args!("the map {map}"))?;
+    // `node_ports` ends like `ports`.
+    let pin = files(Path::new(PINS))
+        .into_iter()
+        .filter(is_it)
+        .min_by_key(|path| path.as_os_str().len())
+        .or_fail(format_args!("the map {map}"))?;
     let dumped = Tool::new("bpftool").args(["--json", "map", "dump", "pinned"]).args([pin]).run()?;
     let dumped: Value = serde_json::from_str(&dumped).or_fail(format_args!("bpftool's words of {map}"))?;
     Ok(dumped.list("")?.len())
