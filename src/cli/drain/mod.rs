@@ -137,7 +137,7 @@ pub(crate) async fn resume(ui: &mut Ui<'_>, api: &Api, args: &ResumeArgs) -> Res
 
 pub(crate) async fn remove(ui: &mut Ui<'_>, api: &Api, args: &RemoveArgs) -> Result<(), CliError> {
     confirm_volume_loss(ui, &api.volumes().await?, &args.node, args.yes)?;
-    let routes = api.routes().await?;
+    let routes = routes_for_reminder(api).await;
     let node = api.remove_node(&args.node, RemoveQuery { force: args.force }).await?;
     tell_removed(ui, &node, &routes, "is removed from the cluster")
 }
@@ -160,7 +160,7 @@ pub(crate) async fn leave(ui: &mut Ui<'_>, api: &Api, args: &LeaveArgs) -> Resul
         )),
         ..error
     })?;
-    let routes = api.routes().await?;
+    let routes = routes_for_reminder(api).await;
     let node = api.remove_node(&name, RemoveQuery { force: true }).await?;
     // The daemon ends what is left and starts anew, so it doesn't answer for a moment.
     while !matches!(api.daemon().await, Ok(daemon) if daemon.state == DaemonState::Idle) {
@@ -210,6 +210,11 @@ fn tell(ui: &mut Ui<'_>, node: &Node, what: &str) -> Result<(), CliError> {
         true => ui.answer(node, |_, _| String::new()),
         false => ui.say(&format!("{} {what}", node.name)),
     }
+}
+
+/// A reminder of DNS records must not prevent a removal. The first release can't list routes.
+async fn routes_for_reminder(api: &Api) -> Vec<HostRoute> {
+    api.routes().await.unwrap_or_default()
 }
 
 fn tell_removed(
