@@ -11,11 +11,11 @@ use crate::tree::{Node, Scalar, Value};
 /// The modifiers with which the files refer to a variable.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct VariableUse {
-    /// `${NAME:-default}`
+    /// The value for an unset variable, from `${NAME:-default}`.
     pub default: String,
-    /// `${NAME:+alternative}`
+    /// The value for a set variable, from `${NAME:+alternative}`.
     pub alternative: String,
-    /// `${NAME:?}`
+    /// True if an unset variable is an error, as with `${NAME:?}`.
     pub is_required: bool,
 }
 

@@ -13,7 +13,7 @@ use super::containers::{exit_code, state};
 use super::exits::{ExitWatch, POLL_INTERVAL, exit_with};
 use super::inside::{LogSelection, show_logs};
 use super::stop::stop_named;
-use super::up::Deployed;
+use super::up::FinishedDeploy;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::logs::{Attachment, End, LogOptions};
@@ -102,7 +102,7 @@ impl AttachArgs {
 pub(super) async fn run(
     ui: &mut Ui<'_>,
     target: &Target<'_>,
-    deployed: &Deployed,
+    deployed: &FinishedDeploy,
     named: &[String],
     args: &AttachArgs,
 ) -> Result<(), CliError> {

@@ -91,7 +91,7 @@ pub(super) async fn run(ui: &mut Ui<'_>, target: &Target<'_>, args: &RunArgs) ->
         true => InputMode::Terminal,
         false => InputMode::detect(),
     };
-    let Started { api, task, listeners } =
+    let StartedRun { api, task, listeners } =
         on_stderr(ui, async |ui| Box::pin(begin(ui, target, args, input)).await).await?;
     if args.detach {
         return spawn::spawned(ui, &started(&api, task).await?);
@@ -104,7 +104,7 @@ pub(super) async fn run(ui: &mut Ui<'_>, target: &Target<'_>, args: &RunArgs) ->
     }
 }
 
-struct Started {
+struct StartedRun {
     api: Api,
     task: Task,
     listeners: Vec<(TcpListener, u16)>,
@@ -158,7 +158,7 @@ async fn begin(
     target: &Target<'_>,
     args: &RunArgs,
     input: InputMode,
-) -> Result<Started, CliError> {
+) -> Result<StartedRun, CliError> {
     target.files()?;
     let service = find_service(&target.services, service_and_command(&args.words).0)?;
     let name = args.name.as_deref().map(|name| in_mill(name).parse()).transpose();
@@ -205,7 +205,7 @@ async fn begin(
     };
     let task = api.call(RUN, &(), &request).await.map_err(|error| deployment.refused(error))?;
     follow::say_warnings(ui, &task.warnings)?;
-    Ok(Started { api, task, listeners })
+    Ok(StartedRun { api, task, listeners })
 }
 
 async fn start_dependencies(

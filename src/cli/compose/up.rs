@@ -87,7 +87,7 @@ pub(super) struct ScaleArgs {
 }
 
 /// A deploy that has succeeded.
-pub(super) struct Deployed {
+pub(super) struct FinishedDeploy {
     pub(super) api: Api,
     pub(super) deployment: Deployment,
     /// `None` if there was nothing to do.
@@ -136,13 +136,13 @@ impl CreateArgs {
         ui: &mut Ui<'_>,
         target: &Target<'_>,
         own: ComposeOptions,
-    ) -> Result<Option<Deployed>, CliError> {
+    ) -> Result<Option<FinishedDeploy>, CliError> {
         let removes = self.remove_orphans || target.is_set("COMPOSE_REMOVE_ORPHANS");
         let orphans = if removes { Orphans::Remove } else { kept_orphans(target) };
         let own = ComposeOptions { orphans, no_recreate: self.no_recreate, ..own };
         let file = FileArgs::granting(self.allowed_mounts.clone());
         let deployed = Box::pin(deploy(ui, target, &file, &self.options, own)).await?;
-        if let Some(Deployed { api, .. }) = &deployed {
+        if let Some(FinishedDeploy { api, .. }) = &deployed {
             one_offs::tidy(ui, api, target, removes).await?;
         }
         Ok(deployed)
@@ -156,7 +156,7 @@ async fn deploy(
     file: &FileArgs,
     options: &UpOptions,
     own: ComposeOptions,
-) -> Result<Option<Deployed>, CliError> {
+) -> Result<Option<FinishedDeploy>, CliError> {
     let up = Up {
         invocation: target.invocation,
         file,
@@ -185,7 +185,7 @@ async fn deploy(
     let id = on_stderr(ui, deploy).await?;
     known.remember();
     warn_of_optional_failures(ui, &api, target, &deployment).await?;
-    Ok(Some(Deployed { api, deployment, id }))
+    Ok(Some(FinishedDeploy { api, deployment, id }))
 }
 
 fn kept_orphans(target: &Target<'_>) -> Orphans {

@@ -254,8 +254,8 @@ fn state(tree: &ActorInfo) -> Option<Result<(), String>> {
 pub(super) fn explain(reason: String, config: &NodeConfig, was_member: bool) -> CliError {
     let data = &config.data_dir;
     let error = failed("the daemon can't continue").because(reason);
-    if let Some(mend) = log_trouble(data, was_member) {
-        return error.because(format!("the Raft log is in {}", data.join("raft").display())).hint(mend);
+    if let Some(remedy) = log_trouble(data, was_member) {
+        return error.because(format!("the Raft log is in {}", data.join("raft").display())).hint(remedy);
     }
     if let Err(reason) = host::writable(data) {
         return error.because(format!("{} can't be written", data.display())).hint(hint_for(reason.kind()));
