@@ -2,7 +2,7 @@
 //!
 //! # Why
 //! Without a health check, a replica is healthy before it has shown that it stays up. Unlike a watch ([`super::trials`]), this
-//! judges no requests, and it fails the service's own step: a database that the same deploy has upgraded keeps its new version.
+//! judges no requests.
 
 use std::time::Duration;
 

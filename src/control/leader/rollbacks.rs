@@ -41,9 +41,10 @@ impl DeployContext<'_, '_, '_> {
     /// Returns the reason to roll back a step that hasn't failed itself. A task that has run can't be undone.
     pub(super) fn reason_to_undo(&self, step: &Step) -> Option<StepReason> {
         let reason = self.reason_to_stop()?;
-        let stays = step.is_task
-            || step.change == Change::Nothing
-            || self.deploy.cancelled.is_none() && self.outlasts_failure(step);
+        // A watch that fails ends its deploy as a cancellation does, but with this outcome.
+        let is_failure = matches!(self.deploy.cancelled, None | Some(Outcome::Failed));
+        let stays =
+            step.is_task || step.change == Change::Nothing || is_failure && self.outlasts_failure(step);
         (!stays).then_some(reason)
     }
 

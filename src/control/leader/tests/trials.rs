@@ -38,7 +38,10 @@ fn with_canary() -> (World, DeployId) {
 }
 
 fn watched() -> (World, DeployId) {
-    let (mut world, target) = (running(), shop(2, 0));
+    watch(running(), shop(2, 0))
+}
+
+fn watch(mut world: World, target: Arc<ProjectSpec>) -> (World, DeployId) {
     let (kind, by, watch) = (DeployKind::Deploy, String::new(), Some(WATCH));
     let begin =
         Command::BeginDeploy(mill_fsm::NewDeploy { watch, ..mill_fsm::NewDeploy::new(kind, target, by) });
@@ -148,7 +151,7 @@ fn watch_ends_at_its_time_or_on_request() {
 }
 
 #[test]
-fn crash_in_a_watch_takes_back_all_services() {
+fn crash_in_a_watch_takes_back_all_stateless_services() {
     let (mut world, id) = watched();
     hiccup(&mut world, "api2", Failure::Signalled { signal: 11 });
     assert_eq!(world.outcome(id), Outcome::Failed);
@@ -158,4 +161,21 @@ fn crash_in_a_watch_takes_back_all_services() {
     );
     let web = &world.deploy(id).steps[&"web".parse::<mill_model::WorkloadName>().unwrap()];
     assert_eq!(web.reason, Some(StepReason::TakenBackWith { name: "api".parse().unwrap() }));
+}
+
+#[test]
+fn crash_in_a_watch_leaves_a_healthy_database_on_its_new_version() {
+    let with_database = |version: u32| {
+        let mut db = volumes::mounting("db", &["data"], false);
+        db.container.image = service("db", &format!("db{version}"), 1, &[]).container.image;
+        project("shop", vec![db, service("api", &format!("api{version}"), 1, &["db"])], vec![])
+    };
+    let mut world = World::new();
+    world.begin(&with_database(1), DeployKind::Deploy);
+    world.settle("shop/api");
+
+    let (mut world, id) = watch(world, with_database(2));
+    hiccup(&mut world, "api2", Failure::Signalled { signal: 11 });
+    assert_eq!(world.outcome(id), Outcome::Failed);
+    assert_eq!([serving(&world, "shop/db"), serving(&world, "shop/api")].concat(), ["db2", "api1"]);
 }
