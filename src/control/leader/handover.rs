@@ -5,12 +5,15 @@
 //!   start empty because its node was unreachable for a few seconds.
 //! - **One of several replicas fails over** with other volumes. Its old ones stay on their node.
 
+use std::sync::Arc;
+
 use mill_fsm::anonymous::Slot;
 use mill_fsm::{Alloc, Cluster, Runnable, Version};
 use mill_model::{ContainerSpec, NodeId, Workload};
 use mill_scheduler::VolumeSite;
 
-use super::placement::{DownNodes, PlacementRequest};
+use super::placement::{self, DownNodes, PlacementRequest};
+use super::sidecars::{self, Sidecars};
 use super::stored_target;
 
 /// A node that has data for one new replica.
@@ -28,6 +31,20 @@ pub(super) fn must_stop_first(cluster: &Cluster, old: &Alloc, next: Version) -> 
     let has_volumes =
         cluster.runnables.get(&next.hash).is_some_and(|it| it.container().has_anonymous_volumes());
     old.version != next && (has_volumes || cluster.inherits_layer(old, next.hash))
+}
+
+/// Returns true if an update is going to stop an old replica first, and its successor fits once that has ended.
+pub(super) fn makes_room(cluster: &Cluster, down: &DownNodes, wanted: PlacementRequest<'_>) -> bool {
+    let stops_first = sidecars::stops_first(cluster, wanted.workload)
+        || Sidecars::of(cluster, wanted.workload).must_stop_first();
+    let is_old = |alloc: &&Arc<Alloc>| {
+        alloc.is_wanted() && alloc.version != wanted.version && !down.contains(&alloc.node)
+    };
+    cluster
+        .allocs_of(wanted.workload)
+        .filter(is_old)
+        .filter(|old| stops_first || must_stop_first(cluster, old, wanted.version))
+        .any(|old| placement::fits_after(cluster, down, wanted, old))
 }
 
 /// Returns true if a new anonymous volume of version `next` starts with this replica's files.

@@ -240,7 +240,8 @@ pub fn explain(cluster: &Cluster, down: &DownNodes, workload: &Workload) -> Opti
     if sidecars::waits_for_owner(cluster, workload, runnable.container()) {
         return None;
     }
-    placement::refusal(cluster, down, PlacementRequest { workload, version: target.version, runnable })
+    let wanted = PlacementRequest { workload, version: target.version, runnable };
+    placement::refusal(cluster, down, wanted).filter(|_| !handover::makes_room(cluster, down, wanted))
 }
 
 #[cfg(test)]

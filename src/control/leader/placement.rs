@@ -370,6 +370,18 @@ pub(super) fn refusal(
     wanted.candidates(&nodes, &VolumeSites::new(cluster), &[]).place(&mut nodes).err()
 }
 
+/// Returns true if one replica could be placed after `old` has ended.
+pub(super) fn fits_after(
+    cluster: &Cluster,
+    down: &DownNodes,
+    wanted: PlacementRequest<'_>,
+    old: &Alloc,
+) -> bool {
+    let mut nodes = views(cluster, down);
+    give_back(&mut nodes, old);
+    wanted.later_candidates(&nodes, &VolumeSites::new(cluster)).place(&mut nodes).is_ok()
+}
+
 /// Returns the nodes of a version's replicas that stay. Nodes that are down or being drained are left out: their
 /// replicas are replaced elsewhere.
 pub(super) fn replicas(

@@ -119,6 +119,23 @@ fn sharers_that_no_node_suits_create_no_volume_and_say_why() {
 }
 
 #[test]
+fn update_is_unplaceable_only_if_the_old_replica_frees_too_little() {
+    for (mib, is_unplaceable) in [(1000, false), (2000, true)] {
+        let mut world = three_nodes();
+        let mut db = mounting("a", &["x"], false);
+        db.container.resources.memory = Bytes(900 << 20);
+        deploy(&mut world, vec![db.clone()]);
+
+        db.container.resources.memory = Bytes(mib << 20);
+        let id = world.begin(&project("shop", vec![db], vec![]), DeployKind::Deploy);
+        world.decide();
+        assert_eq!((world.state(id, "a"), world.healthy("shop/a").len()), (StepState::Rolling, 1));
+        let workload = Workload { project: "shop".parse().unwrap(), name: "a".parse().unwrap() };
+        assert_eq!(explain(&world.cluster, &world.down, &workload).is_some(), is_unplaceable, "{mib}M");
+    }
+}
+
+#[test]
 fn renamed_service_gets_its_volume_after_the_old_one_has_ended() {
     for shared in [false, true] {
         let mut world = three_nodes();
