@@ -128,7 +128,7 @@ async fn purge(ui: &mut Ui<'_>, api: &Api, down: &Down<'_>, yes: bool) -> Result
         ),
         yes,
     )?;
-    down.run(ui, api).await?;
+    down.remove_before_deletion(ui, api).await?;
     let purged = api.call(PURGE, project, &()).await?;
     if let Some(first) = purged.kept_secrets.first() {
         ui.say(&format!(

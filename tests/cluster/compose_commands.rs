@@ -312,6 +312,28 @@ fn failed_pre_stop_hook_fails_the_command() {
 }
 
 #[test]
+fn failed_pre_stop_hook_keeps_the_volumes_until_the_command_is_repeated() {
+    run_test(async || {
+        let project = Project::new(
+            "services: {db: {image: registry.test/db:v1, volumes: ['data:/data'], pre_stop: [{command: dump}]}}
+volumes: {data: {}}",
+        )
+        .await;
+        let exec = ExecOutcome { code: 3, output: String::new() };
+        project.node.fakes.containers.script("db", Script { exec, ..Script::default() });
+        let has_volume = async || project.node.api().volumes().await.unwrap().iter().any(|it| !it.deleted);
+
+        for line in ["compose down -v", "down -v --yes", "down --purge --yes"] {
+            project.starts("compose up -d").await;
+            let error = project.root.expect(line, Exit::Failed).await;
+            assert!(has_volume().await && error.contains("no data was deleted"), "{line}: {error}");
+            project.root.expect(line, Exit::Ok).await;
+            assert!(!has_volume().await, "{line}");
+        }
+    });
+}
+
+#[test]
 fn long_project_name_never_selects_another_project() {
     run_test(async || {
         let project = Project::new("services: {db: {image: registry.test/db:v1}}").await;

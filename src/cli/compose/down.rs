@@ -11,10 +11,10 @@ use mill_model::names::VolumeName;
 use mill_model::{VolumeId, WorkloadName};
 
 use super::containers::{Containers, service_of, state};
-use super::stop_hooks::StopHooks;
 use super::{Target, on_stderr, one_offs};
 use crate::error::CliError;
 use crate::project::down::{Down, volumes_of};
+use crate::project::stop_hooks::StopHooks;
 use crate::stop::GraceOption;
 use crate::ui::Ui;
 
@@ -118,9 +118,9 @@ pub(super) async fn down(ui: &mut Ui<'_>, target: &Target<'_>, args: &DownArgs) 
         left.retain(|alloc| named.is_empty() || named.contains(service_of(alloc)));
         one_offs::remove(ui, &api, target, &left, down.grace).await?;
     }
-    let hooks = StopHooks::find(&api, target).await?;
+    let hooks = StopHooks::find(&api, &target.project).await?;
     on_stderr(ui, async |ui| down.run(ui, &api).await).await?;
-    hooks.check(ui, &api, target, args.grace.get()).await
+    hooks.check(ui, args.grace.get()).await
 }
 
 /// Lists the volumes that `down -v` deletes. With `named` services, those are only the ones that these mount.

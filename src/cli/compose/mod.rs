@@ -25,7 +25,6 @@ mod run;
 mod run_changes;
 mod run_ports;
 mod stop;
-mod stop_hooks;
 mod target;
 mod template;
 pub(super) mod unsupported;

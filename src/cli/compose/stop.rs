@@ -10,12 +10,12 @@ use mill_api::tasks::SignalRequest;
 use mill_model::{Workload, WorkloadName};
 
 use super::containers::{Containers, definition, deployed_spec, state};
-use super::stop_hooks::StopHooks;
 use super::{Target, on_stderr};
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::project::containers::runs_again;
 use crate::project::run_state::{self, RunOptions};
+use crate::project::stop_hooks::StopHooks;
 use crate::stop::GraceOption;
 use crate::ui::Ui;
 
@@ -131,9 +131,9 @@ fn run_options(target: &Target<'_>, services: Vec<Service>, grace: Option<Durati
 
 pub(super) async fn stop(ui: &mut Ui<'_>, target: &Target<'_>, args: &StopArgs) -> Result<(), CliError> {
     let api = target.invocation.api()?;
-    let hooks = StopHooks::find(&api, target).await?;
+    let hooks = StopHooks::find(&api, &target.project).await?;
     stop_named(ui, target, &args.services, args.grace.get()).await?;
-    hooks.check(ui, &api, target, args.grace.get()).await
+    hooks.check(ui, args.grace.get()).await
 }
 
 pub(super) async fn stop_named(

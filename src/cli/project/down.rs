@@ -10,6 +10,7 @@ use mill_api::volumes::Volume;
 use mill_model::route::ANY_HOST;
 use mill_model::{ProjectName, VolumeId, WorkloadName};
 
+use super::stop_hooks::StopHooks;
 use crate::error::CliError;
 use crate::follow;
 use crate::invocation::Invocation;
@@ -58,9 +59,11 @@ impl<'a> Down<'a> {
 
     /// It is no error if the project isn't deployed.
     pub(crate) async fn run(&self, ui: &mut Ui<'_>, api: &Api) -> Result<(), CliError> {
-        if self.services.as_ref().is_none_or(|services| !services.is_empty()) {
-            self.remove(ui, api).await?;
+        if self.volumes.is_empty() {
+            return self.remove(ui, api).await;
         }
+        self.remove_before_deletion(ui, api).await?;
+
         let mut recoverable = vec![];
         for volume in &self.volumes {
             let deleted = api.delete_volume(volume).await?;
@@ -74,7 +77,17 @@ impl<'a> Down<'a> {
         explain_recovery(ui, &recoverable)
     }
 
+    /// Removes the services, and fails if their data must not be deleted now.
+    pub(crate) async fn remove_before_deletion(&self, ui: &mut Ui<'_>, api: &Api) -> Result<(), CliError> {
+        let hooks = StopHooks::find(api, self.project).await?;
+        self.remove(ui, api).await?;
+        hooks.check_before_deletion().await
+    }
+
     async fn remove(&self, ui: &mut Ui<'_>, api: &Api) -> Result<(), CliError> {
+        if self.services.as_ref().is_some_and(BTreeSet::is_empty) {
+            return Ok(());
+        }
         let project = self.project;
         let is_deployed = |known: &Project| known.services + known.tasks > 0 || known.deploying.is_some();
         // After a first deploy that has failed, its services are still listed.

@@ -15,6 +15,7 @@ pub(crate) mod rollback;
 pub(crate) mod run_state;
 mod scaling;
 pub(crate) mod sidecars;
+pub(crate) mod stop_hooks;
 pub(crate) mod up;
 mod up_options;
 
