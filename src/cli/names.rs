@@ -1,14 +1,18 @@
 //! Reads names on the command line, in Mill's spelling or in that of a Compose file.
 
+use std::str::FromStr;
+
 use clap::Args;
 use mill_api::Api;
 use mill_api::allocs::{AllocQuery, WorkloadKind};
 use mill_api::names::in_mill;
 use mill_api::services::Service;
 use mill_config::authoring::likeness;
+use mill_model::names::VolumeName;
 use mill_model::{ProjectName, VolumeId};
 
 use super::compose::deployed_spec;
+use super::config_file::SourceArgs;
 use super::error::CliError;
 use super::exit::Exit;
 use super::invocation::Invocation;
@@ -23,8 +27,41 @@ pub(super) fn parse_long_project(text: &str) -> Result<ProjectName, String> {
     parse_project(likeness(text).as_deref().filter(|_| !text.contains('/')).unwrap_or(text))
 }
 
-pub(super) fn parse_volume(text: &str) -> Result<VolumeId, String> {
-    in_mill(text).parse().map_err(|error| format!("{error}"))
+/// A volume as the command line names it.
+#[derive(Debug, Clone)]
+pub(crate) enum VolumeArg {
+    /// A volume that is written as `PROJECT/NAME`.
+    Qualified(VolumeId),
+    /// A volume of the current directory's project, or of the environment that `--env` selects.
+    Local(VolumeName),
+}
+
+impl FromStr for VolumeArg {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let text = in_mill(text);
+        if text.contains('/') {
+            text.parse().map(Self::Qualified).map_err(|error| format!("{error}"))
+        } else {
+            text.parse().map(Self::Local).map_err(|error| format!("{error}"))
+        }
+    }
+}
+
+impl VolumeArg {
+    pub(crate) fn resolve(&self, invocation: &Invocation) -> Result<VolumeId, CliError> {
+        let name = match self {
+            Self::Qualified(id) => return Ok(id.clone()),
+            Self::Local(name) => name,
+        };
+        let project = SourceArgs::default().whose(invocation)?.ok_or_else(|| {
+            CliError::usage(format!("the volume `{name}` has no project"))
+                .because("there is no project file here, and each volume belongs to one project")
+                .hint(format!("write `PROJECT/{name}`; `mill volume list` shows all volumes"))
+        })?;
+        Ok(VolumeId::new(&project, name))
+    }
 }
 
 /// The option of commands that look names up in the current directory's project.

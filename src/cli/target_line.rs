@@ -4,7 +4,7 @@ use mill_model::ProjectName;
 
 use super::error::CliError;
 use super::invocation::Invocation;
-use super::names::parse_volume;
+use super::names::VolumeArg;
 use super::selection::CommandLine;
 use super::ui::Ui;
 
@@ -74,7 +74,8 @@ pub(super) fn begin(ui: &mut Ui<'_>, invocation: &Invocation, line: &CommandLine
     if !CHANGING_COMMANDS.contains(&path.as_str()) && !SETTING_COMMANDS.iter().any(sets) {
         return Ok(());
     }
-    let volume = line.value("volume").and_then(|text| parse_volume(&text).ok());
+    let volume =
+        line.value("volume").and_then(|text| text.parse::<VolumeArg>().ok()?.resolve(invocation).ok());
     announce(ui, volume.as_ref().map(|volume| &volume.project))
 }
 

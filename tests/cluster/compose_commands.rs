@@ -334,6 +334,29 @@ volumes: {data: {}}",
 }
 
 #[test]
+fn volume_without_a_project_is_that_of_the_directory_or_its_environment() {
+    run_test(async || {
+        let project = Project::new(
+            "x-mill: {environments: {production: {}, staging: {}}}
+services: {db: {image: registry.test/db:v1, volumes: ['db_data:/data']}}
+volumes: {db_data: {}}",
+        )
+        .await;
+        for line in ["up", "down", "up --env staging", "down --env staging"] {
+            project.root.expect(line, Exit::Ok).await;
+        }
+
+        let elsewhere = Client::on_node(&project.node);
+        let error = elsewhere.expect("volume delete db_data --yes", Exit::Usage).await;
+        assert!(error.contains("`PROJECT/db-data`"), "{error}");
+        for (option, deleted) in [("--env staging", "notes-staging/db-data"), ("", "notes/db-data")] {
+            let text = project.root.expect(&format!("volume delete db_data --yes {option}"), Exit::Ok).await;
+            assert!(text.contains(&format!("deleted the volume {deleted}")), "{text}");
+        }
+    });
+}
+
+#[test]
 fn long_project_name_never_selects_another_project() {
     run_test(async || {
         let project = Project::new("services: {db: {image: registry.test/db:v1}}").await;

@@ -125,8 +125,8 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &BackupA
         BackupCommand::Now(args) => now::run(ui, &api?, invocation.project(args.project.as_ref())).await,
         BackupCommand::Store(args) => store::run(ui, &api?, args).await,
         BackupCommand::Schedule(args) => schedule::run(ui, &api?, args).await,
-        BackupCommand::List(args) => backups::list(ui, &api?, args).await,
-        BackupCommand::Verify(args) => backups::verify(ui, &api?, args).await,
+        BackupCommand::List(args) => backups::list(ui, &api?, invocation, args).await,
+        BackupCommand::Verify(args) => backups::verify(ui, &api?, invocation, args).await,
     }
 }
 

@@ -13,14 +13,15 @@ use crate::connection::ConnectionArgs;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::follow::interrupted;
+use crate::invocation::Invocation;
+use crate::names::VolumeArg;
 use crate::ui::{Align, Table, Terminal, Ui, age, duration};
 
 /// List the backups in the store
 #[derive(Debug, Args)]
 pub(crate) struct ListArgs {
-    /// Filter by volume, as `PROJECT/NAME`
-    #[arg(value_parser = crate::names::parse_volume)]
-    volume: Option<VolumeId>,
+    /// Filter by volume, as `PROJECT/NAME` or `NAME`
+    volume: Option<VolumeArg>,
 
     #[command(flatten)]
     pub(crate) reach: ConnectionArgs,
@@ -35,9 +36,8 @@ pub(crate) struct ListArgs {
 /// The other volumes that were saved at the same instant are restored too, because a database needs all of its volumes.
 #[derive(Debug, Args)]
 pub(super) struct RestoreArgs {
-    /// The volume, as `PROJECT/NAME`
-    #[arg(value_parser = crate::names::parse_volume)]
-    pub(super) volume: VolumeId,
+    /// The volume, as `PROJECT/NAME`, or as `NAME` in the project's directory
+    pub(super) volume: VolumeArg,
 
     /// Backup ID from `mill volume backups` (default: the volume's latest)
     #[arg(long, value_name = "BACKUP")]
@@ -68,9 +68,8 @@ pub(super) struct RestoreArgs {
 /// Also checks that the data fits into its volume, and that the volume's node has the disk space for a restore.
 #[derive(Debug, Args)]
 pub(crate) struct VerifyArgs {
-    /// Volume to verify, as `PROJECT/NAME` (default: all volumes with a backup)
-    #[arg(value_parser = crate::names::parse_volume)]
-    volume: Option<VolumeId>,
+    /// Volume to verify, as `PROJECT/NAME` or `NAME` (default: all volumes with a backup)
+    volume: Option<VolumeArg>,
 
     /// Backup ID from `mill volume backups` (default: the volume's latest)
     #[arg(long, value_name = "BACKUP", requires = "volume")]
@@ -164,11 +163,21 @@ pub(crate) async fn stored(ui: &mut Ui<'_>, api: &Api) -> Result<Vec<StoredBacku
     }
 }
 
-pub(crate) async fn list(ui: &mut Ui<'_>, api: &Api, args: &ListArgs) -> Result<(), CliError> {
+pub(crate) async fn list(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    invocation: &Invocation,
+    args: &ListArgs,
+) -> Result<(), CliError> {
+    let volume = args.volume.as_ref().map(|volume| volume.resolve(invocation)).transpose()?;
     let mut all = stored(ui, api).await?;
-    all.retain(|backup| args.volume.is_none() || backup.volume == args.volume);
+    all.retain(|backup| volume.is_none() || backup.volume == volume);
     all.sort_by(|one, other| one.volume.cmp(&other.volume));
-    ui.list(&all, "no backups; create one with `mill volume backup VOLUME`, or schedule them with `mill backup schedule nightly`", render)
+    let subject = volume.map(|id| format!(" of {id}")).unwrap_or_default();
+    let if_empty = format!(
+        "no backups{subject}; create one with `mill volume backup VOLUME`, or schedule them with `mill backup schedule nightly`"
+    );
+    ui.list(&all, &if_empty, render)
 }
 
 fn render(all: &[StoredBackup], terminal: &Terminal) -> String {
@@ -239,10 +248,15 @@ pub(super) async fn restore(
     finish(ui, api, id, begun).await
 }
 
-pub(crate) async fn verify(ui: &mut Ui<'_>, api: &Api, args: &VerifyArgs) -> Result<(), CliError> {
+pub(crate) async fn verify(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    invocation: &Invocation,
+    args: &VerifyArgs,
+) -> Result<(), CliError> {
     let all = stored(ui, api).await?;
     let volumes: Vec<VolumeId> = match &args.volume {
-        Some(volume) => vec![volume.clone()],
+        Some(volume) => vec![volume.resolve(invocation)?],
         None => all.into_iter().filter(|backup| backup.latest).filter_map(|backup| backup.volume).collect(),
     };
     if volumes.is_empty() {

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use clap::Args;
 use mill_api::Api;
-use mill_api::names::in_mill;
 use mill_api::plan::Plan;
 use mill_api::transfers::{BEGIN, TransferKind, TransferRequest, UploadQuery};
 use mill_api::volumes::Volume;
@@ -20,12 +19,11 @@ use tokio::time::{Instant, sleep};
 
 use super::import::upload;
 use super::transfer::{follow, request};
-use crate::config_file::SourceArgs;
 use crate::connection::ConnectionArgs;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::invocation::Invocation;
-use crate::names::parse_volume;
+use crate::names::VolumeArg;
 use crate::ui::Ui;
 
 /// A tar archive without entries: its two end blocks.
@@ -44,7 +42,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 #[derive(Debug, Args)]
 pub(super) struct CreateArgs {
     /// The volume, as `PROJECT/NAME`, or as `NAME` in the project's directory
-    volume: String,
+    volume: VolumeArg,
 
     /// Volume size, such as 10G (default: no limit)
     #[arg(long)]
@@ -64,7 +62,7 @@ pub(super) async fn run(
     invocation: &Invocation,
     args: &CreateArgs,
 ) -> Result<(), CliError> {
-    let id = &volume_id(invocation, &args.volume)?;
+    let id = &args.volume.resolve(invocation)?;
     crate::target_line::announce(ui, Some(&id.project))?;
     let volumes = volumes_after_deletion(api, id).await?;
     if !volumes.iter().any(|volume| volume.id() == *id) {
@@ -80,22 +78,6 @@ pub(super) async fn run(
     }
     let volume = api.clone().consistent().call(mill_api::volumes::GET, id, &()).await?;
     ui.answer(&volume, |volume, _| format!("{id} is on {}\n", volume.node))
-}
-
-fn volume_id(invocation: &Invocation, text: &str) -> Result<VolumeId, CliError> {
-    let whole = match text.contains('/') {
-        true => text.to_owned(),
-        false => {
-            let project = SourceArgs::default().whose(invocation)?.ok_or_else(|| {
-                CliError::usage(format!("the volume `{text}` has no project"))
-                    .because("there is no project file here, and each volume belongs to one project")
-                    .hint(format!("write `PROJECT/{text}`"))
-            })?;
-            format!("{project}/{}", in_mill(text))
-        }
-    };
-    parse_volume(&whole)
-        .map_err(|reason| CliError::usage(format!("`{text}` isn't a volume's name")).because(reason))
 }
 
 /// Lists all volumes. If this one is being deleted, it waits until its name is free.

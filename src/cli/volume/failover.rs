@@ -10,6 +10,8 @@ use mill_model::VolumeId;
 use super::transfer::{follow, names};
 use crate::connection::ConnectionArgs;
 use crate::error::CliError;
+use crate::invocation::Invocation;
+use crate::names::VolumeArg;
 use crate::ui::{Ui, duration};
 
 /// Start a volume's services on its standby copy, after its node or its disk has failed
@@ -18,9 +20,8 @@ use crate::ui::{Ui, duration};
 /// it stops the old containers and sets their data aside. While the node is up and has the data, use `mill volume move`, which loses nothing.
 #[derive(Debug, Args)]
 pub(super) struct FailoverArgs {
-    /// The volume, as `PROJECT/NAME`
-    #[arg(value_parser = crate::names::parse_volume)]
-    volume: VolumeId,
+    /// The volume, as `PROJECT/NAME`, or as `NAME` in the project's directory
+    volume: VolumeArg,
 
     /// Skip the confirmation prompt
     #[arg(short, long)]
@@ -30,8 +31,13 @@ pub(super) struct FailoverArgs {
     pub(super) reach: ConnectionArgs,
 }
 
-pub(super) async fn run(ui: &mut Ui<'_>, api: &Api, args: &FailoverArgs) -> Result<(), CliError> {
-    let id = &args.volume;
+pub(super) async fn run(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    invocation: &Invocation,
+    args: &FailoverArgs,
+) -> Result<(), CliError> {
+    let id = &args.volume.resolve(invocation)?;
     let preview = api.call(PREVIEW, id, &()).await?;
     explain(id, &preview).iter().try_for_each(|line| ui.say(line))?;
     ui.confirm(&format!("Fail over to {}?", preview.to), args.yes)?;

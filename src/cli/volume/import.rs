@@ -15,6 +15,8 @@ use crate::connection::ConnectionArgs;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::follow::interrupted;
+use crate::invocation::Invocation;
+use crate::names::VolumeArg;
 use crate::ui::Ui;
 
 /// Import a directory, tar archive or Docker volume into a volume
@@ -24,9 +26,8 @@ use crate::ui::Ui;
 /// kept for a day, for `mill volume revert`. An empty source is rejected.
 #[derive(Debug, Args)]
 pub(super) struct ImportArgs {
-    /// The volume, as `PROJECT/NAME`
-    #[arg(value_parser = crate::names::parse_volume)]
-    volume: VolumeId,
+    /// The volume, as `PROJECT/NAME`, or as `NAME` in the project's directory
+    volume: VolumeArg,
 
     /// A directory, a tar archive (optionally gzipped), or `-` for a tar archive on stdin
     #[arg(required_unless_present = "docker")]
@@ -74,8 +75,13 @@ impl Input {
     }
 }
 
-pub(super) async fn run(ui: &mut Ui<'_>, api: &Api, args: &ImportArgs) -> Result<(), CliError> {
-    let id = &args.volume;
+pub(super) async fn run(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    invocation: &Invocation,
+    args: &ImportArgs,
+) -> Result<(), CliError> {
+    let id = &args.volume.resolve(invocation)?;
     let source = match &args.docker {
         Some(name) => docker_directory(name)?,
         None => args.source.clone().unwrap_or_default(),

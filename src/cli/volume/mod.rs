@@ -20,6 +20,7 @@ use mill_model::text::space;
 use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::invocation::Invocation;
+use super::names::VolumeArg;
 use super::ui::{Align, Colour, Table, Terminal, Ui, age};
 
 /// Manage persistent volumes
@@ -79,9 +80,8 @@ struct ListArgs {
 
 #[derive(Debug, Args)]
 struct PromptArgs {
-    /// The volume, as `PROJECT/NAME`
-    #[arg(value_parser = crate::names::parse_volume)]
-    volume: VolumeId,
+    /// The volume, as `PROJECT/NAME`, or as `NAME` in the project's directory
+    volume: VolumeArg,
 
     /// Skip the confirmation prompt
     #[arg(short, long)]
@@ -93,9 +93,8 @@ struct PromptArgs {
 
 #[derive(Debug, Args)]
 struct OneArgs {
-    /// The volume, as `PROJECT/NAME`
-    #[arg(value_parser = crate::names::parse_volume)]
-    volume: VolumeId,
+    /// The volume, as `PROJECT/NAME`, or as `NAME` in the project's directory
+    volume: VolumeArg,
 
     #[command(flatten)]
     reach: ConnectionArgs,
@@ -139,51 +138,53 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &VolumeA
         VolumeCommand::List(_) => {
             ui.list(&api.volumes().await?, "no volumes; add `volume` to a service's config", list)
         }
-        VolumeCommand::Delete(PromptArgs { volume, yes, .. }) => {
-            let question = match directory_of(api, volume).await {
-                Some(directory) => format!("Unregister {volume}? The files in {directory} are kept."),
-                None => format!("Delete the volume {volume} and all data in it?"),
-            };
-            ui.confirm(&question, *yes)?;
-            let deleted = api.delete_volume(volume).await?;
-            match ui.json {
-                true => ui.answer(&deleted, |_, _| String::new()),
-                false if deleted.directory.is_some() => {
-                    ui.say(&format!("unregistered {volume}; its files are kept"))
-                }
-                false if deleted.recoverable => {
-                    ui.say(&format!("deleted the volume {volume}"))?;
-                    replaced::explain_recovery(ui, &[deleted.id()])
-                }
-                false if deleted.cloud.is_some() => ui.say(&format!("the provider will delete {volume}")),
-                false => ui.say(&format!("{} removes the data of {volume}", deleted.node)),
-            }
-        }
+        VolumeCommand::Delete(args) => delete(ui, api, &args.volume.resolve(invocation)?, args.yes).await,
         VolumeCommand::Create(args) => create::run(ui, api, invocation, args).await,
-        VolumeCommand::Move(args) => transfer::move_volume(ui, api, args).await,
-        VolumeCommand::Failover(args) => failover::run(ui, api, args).await,
-        VolumeCommand::Confirm(args) => failover::confirm(ui, api, &args.volume, args.yes).await,
-        VolumeCommand::Release(args) => release::run(ui, api, args).await,
-        VolumeCommand::Import(args) => import::run(ui, api, args).await,
-        VolumeCommand::Backup(args) => backups::back_up(ui, api, &args.volume).await,
-        VolumeCommand::Backups(args) => backups::list(ui, api, args).await,
-        VolumeCommand::Restore(args) => {
-            backups::restore(ui, api, &args.volume, args.request(), args.yes).await
+        VolumeCommand::Move(args) => transfer::move_volume(ui, api, invocation, args).await,
+        VolumeCommand::Failover(args) => failover::run(ui, api, invocation, args).await,
+        VolumeCommand::Confirm(args) => {
+            failover::confirm(ui, api, &args.volume.resolve(invocation)?, args.yes).await
         }
-        VolumeCommand::Revert(args) => replaced::revert(ui, api, args).await,
-        VolumeCommand::Replaced(args) => replaced::run(ui, api, args).await,
-        VolumeCommand::Cancel(args) => cancel(ui, api, &args.volume).await,
+        VolumeCommand::Release(args) => release::run(ui, api, invocation, args).await,
+        VolumeCommand::Import(args) => import::run(ui, api, invocation, args).await,
+        VolumeCommand::Backup(args) => backups::back_up(ui, api, &args.volume.resolve(invocation)?).await,
+        VolumeCommand::Backups(args) => backups::list(ui, api, invocation, args).await,
+        VolumeCommand::Restore(args) => {
+            backups::restore(ui, api, &args.volume.resolve(invocation)?, args.request(), args.yes).await
+        }
+        VolumeCommand::Revert(args) => replaced::revert(ui, api, invocation, args).await,
+        VolumeCommand::Replaced(args) => replaced::run(ui, api, invocation, args).await,
+        VolumeCommand::Cancel(args) => cancel(ui, api, &args.volume.resolve(invocation)?).await,
         VolumeCommand::Reset(ResetArgs { target, from: backup @ Some(_) }) => {
             let request = TransferRequest {
                 backup: backup.clone(),
                 together: true,
                 ..transfer::request(TransferKind::Restore)
             };
-            backups::restore(ui, api, &target.volume, request, target.yes).await
+            backups::restore(ui, api, &target.volume.resolve(invocation)?, request, target.yes).await
         }
-        VolumeCommand::Reset(ResetArgs { target: PromptArgs { volume, yes, .. }, .. }) => {
-            reset(ui, api, volume, *yes).await
+        VolumeCommand::Reset(ResetArgs { target, from: None }) => {
+            reset(ui, api, &target.volume.resolve(invocation)?, target.yes).await
         }
+    }
+}
+
+async fn delete(ui: &mut Ui<'_>, api: &Api, volume: &VolumeId, yes: bool) -> Result<(), CliError> {
+    let question = match directory_of(api, volume).await {
+        Some(directory) => format!("Unregister {volume}? The files in {directory} are kept."),
+        None => format!("Delete the volume {volume} and all data in it?"),
+    };
+    ui.confirm(&question, yes)?;
+    let deleted = api.delete_volume(volume).await?;
+    match ui.json {
+        true => ui.answer(&deleted, |_, _| String::new()),
+        false if deleted.directory.is_some() => ui.say(&format!("unregistered {volume}; its files are kept")),
+        false if deleted.recoverable => {
+            ui.say(&format!("deleted the volume {volume}"))?;
+            replaced::explain_recovery(ui, &[deleted.id()])
+        }
+        false if deleted.cloud.is_some() => ui.say(&format!("the provider will delete {volume}")),
+        false => ui.say(&format!("{} removes the data of {volume}", deleted.node)),
     }
 }
 

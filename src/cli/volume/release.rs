@@ -11,6 +11,8 @@ use crate::connection::ConnectionArgs;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::follow::interrupted;
+use crate::invocation::Invocation;
+use crate::names::VolumeArg;
 use crate::ui::{Ui, duration};
 
 /// Detach a cloud volume now and attach it to another node
@@ -19,9 +21,8 @@ use crate::ui::{Ui, duration};
 /// confirms the detach.
 #[derive(Debug, Args)]
 pub(super) struct ReleaseArgs {
-    /// The volume, as `PROJECT/NAME`
-    #[arg(value_parser = crate::names::parse_volume)]
-    volume: VolumeId,
+    /// The volume, as `PROJECT/NAME`, or as `NAME` in the project's directory
+    volume: VolumeArg,
 
     /// Destination node (default: the eligible node with the most free memory)
     node: Option<NodeName>,
@@ -42,8 +43,14 @@ pub(super) struct ReleaseArgs {
     pub(super) reach: ConnectionArgs,
 }
 
-pub(super) async fn run(ui: &mut Ui<'_>, api: &Api, args: &ReleaseArgs) -> Result<(), CliError> {
-    let ReleaseArgs { volume: id, node, force, yes, detach, .. } = args;
+pub(super) async fn run(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    invocation: &Invocation,
+    args: &ReleaseArgs,
+) -> Result<(), CliError> {
+    let ReleaseArgs { node, force, yes, detach, .. } = args;
+    let id = &args.volume.resolve(invocation)?;
     let volume = api.call(GET, id, &()).await?;
     if *force && volume.cloud.is_some() && !volume.deleted {
         ui.confirm(

@@ -13,6 +13,8 @@ use super::transfer::{follow, names};
 use crate::connection::ConnectionArgs;
 use crate::error::CliError;
 use crate::exit::Exit;
+use crate::invocation::Invocation;
+use crate::names::VolumeArg;
 use crate::ui::{Align, Table, Terminal, Ui, age, ahead};
 
 /// List or delete the former data of volumes
@@ -20,9 +22,8 @@ use crate::ui::{Align, Table, Terminal, Ui, age, ahead};
 /// Nodes keep data for a day after an import, a restore, a reset or a deletion. Use `mill volume revert` to restore it.
 #[derive(Debug, Args)]
 pub(super) struct ReplacedArgs {
-    /// The volume, as `PROJECT/NAME` (default: list the data of all volumes)
-    #[arg(value_parser = crate::names::parse_volume)]
-    volume: Option<VolumeId>,
+    /// The volume, as `PROJECT/NAME` or `NAME` (default: list the data of all volumes)
+    volume: Option<VolumeArg>,
 
     /// Delete the replaced data now, to free disk space
     #[arg(long, requires = "volume")]
@@ -42,9 +43,8 @@ pub(super) struct ReplacedArgs {
 /// restored together are reverted together. A purged project also gets its secrets back.
 #[derive(Debug, Args)]
 pub(super) struct RevertArgs {
-    /// The volume, as `PROJECT/NAME`
-    #[arg(value_parser = crate::names::parse_volume)]
-    volume: VolumeId,
+    /// The volume, as `PROJECT/NAME`, or as `NAME` in the project's directory
+    volume: VolumeArg,
 
     /// ID from `mill volume replaced` (default: the most recently replaced data)
     #[arg(long, value_name = "ID")]
@@ -58,12 +58,18 @@ pub(super) struct RevertArgs {
     pub(super) reach: ConnectionArgs,
 }
 
-pub(super) async fn run(ui: &mut Ui<'_>, api: &Api, args: &ReplacedArgs) -> Result<(), CliError> {
-    let Some(id) = &args.volume else {
+pub(super) async fn run(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    invocation: &Invocation,
+    args: &ReplacedArgs,
+) -> Result<(), CliError> {
+    let Some(volume) = &args.volume else {
         return ui.list(&api.call(ALL_REPLACED, &(), &()).await?, "no replaced data", render);
     };
+    let id = &volume.resolve(invocation)?;
     if !args.delete {
-        return ui.list(&api.call(REPLACED, id, &()).await?, "no replaced data", render);
+        return ui.list(&api.call(REPLACED, id, &()).await?, &format!("no replaced data of {id}"), render);
     }
     crate::target_line::announce(ui, Some(&id.project))?;
     ui.confirm(&format!("Delete all replaced data of the volume {id}?"), args.yes)?;
@@ -71,8 +77,13 @@ pub(super) async fn run(ui: &mut Ui<'_>, api: &Api, args: &ReplacedArgs) -> Resu
     ui.answer(&deleted, |_, _| format!("{id} has no replaced data any more\n"))
 }
 
-pub(super) async fn revert(ui: &mut Ui<'_>, api: &Api, args: &RevertArgs) -> Result<(), CliError> {
-    let id = &args.volume;
+pub(super) async fn revert(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    invocation: &Invocation,
+    args: &RevertArgs,
+) -> Result<(), CliError> {
+    let id = &args.volume.resolve(invocation)?;
     let all = api.call(REPLACED, id, &()).await?;
     let data = all.iter().rfind(|data| args.to.map_or(!data.standby, |to| to == data.id)).ok_or_else(|| {
         if let (None, Some(standby)) = (args.to, all.last()) {

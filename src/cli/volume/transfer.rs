@@ -15,6 +15,8 @@ use crate::connection::ConnectionArgs;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::follow::interrupted;
+use crate::invocation::Invocation;
+use crate::names::VolumeArg;
 use crate::ui::{Ui, duration};
 
 /// Interval for looking at the cluster. It is short because a person waits.
@@ -33,9 +35,8 @@ const HEALTHY_WITHIN: Duration = mill_model::spec::defaults::UPDATE_DEADLINE;
 /// the move running; use `mill volume cancel` to cancel it.
 #[derive(Debug, Args)]
 pub(super) struct MoveArgs {
-    /// The volume, as `PROJECT/NAME`
-    #[arg(value_parser = crate::names::parse_volume)]
-    volume: VolumeId,
+    /// The volume, as `PROJECT/NAME`, or as `NAME` in the project's directory
+    volume: VolumeArg,
 
     /// Destination node (default: that of its standby copy, else the eligible node with the most free memory)
     node: Option<NodeName>,
@@ -64,8 +65,14 @@ pub(crate) const fn request(kind: TransferKind) -> TransferRequest {
     }
 }
 
-pub(super) async fn move_volume(ui: &mut Ui<'_>, api: &Api, args: &MoveArgs) -> Result<(), CliError> {
-    let MoveArgs { volume: id, node, size, .. } = args;
+pub(super) async fn move_volume(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    invocation: &Invocation,
+    args: &MoveArgs,
+) -> Result<(), CliError> {
+    let MoveArgs { node, size, .. } = args;
+    let id = &args.volume.resolve(invocation)?;
     let volume = api.call(volumes::GET, id, &()).await?;
     if node.as_ref() == Some(&volume.node)
         && size.is_none()
