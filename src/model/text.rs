@@ -21,7 +21,7 @@ pub fn transfer(bytes: u64) -> String {
 /// An amount of memory or disk space: `1.5G`.
 #[must_use]
 pub fn space(bytes: u64) -> String {
-    scaled(bytes, 1024, ["", "K", "M", "G", "T"])
+    scaled(bytes, 1024, ["B", "K", "M", "G", "T"])
 }
 
 /// The beginning of a long random id, which tells it from the few others that an operator has.

@@ -7,7 +7,7 @@ export const cores = (millicores) => (millicores == null ? "" : number(millicore
 export function bytes(value) {
   if (value == null) return "";
   const power = Math.min(4, Math.floor(Math.log(Math.max(value, 1)) / Math.log(1024)));
-  return number(value / 1024 ** power) + ["", "K", "M", "G", "T"][power];
+  return number(value / 1024 ** power) + ["B", "K", "M", "G", "T"][power];
 }
 
 export function duration(ms) {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use mill_model::image::DEFAULT_REGISTRY;
-use mill_model::text::{scaled, transfer as transferred};
+use mill_model::text::{space, transfer as transferred};
 use mill_model::{Bytes, ImageRef, Millicores, Timestamp};
 
 const SECONDS_PER_MINUTE: u64 = 60;
@@ -55,7 +55,7 @@ pub(crate) fn micros(us: u64) -> String {
 
 /// Memory, 1024-based as in the config: `512M`, `1.5G`.
 pub fn memory(bytes: Bytes) -> String {
-    scaled(bytes.0, 1024, ["", "K", "M", "G", "T"])
+    space(bytes.0)
 }
 
 /// Cores in use, to the hundredth: `0.05`, `1.25`. What is measured isn't more exact.
@@ -138,8 +138,8 @@ mod tests {
     #[test]
     fn sizes_have_at_most_three_digits() {
         for (bytes, of_memory, of_transfer) in [
-            (0, "0", "0 B"),
-            (999, "999", "999 B"),
+            (0, "0B", "0 B"),
+            (999, "999B", "999 B"),
             (48_000_000, "45.7M", "48 MB"),
             (512 << 20, "512M", "536 MB"),
             (3 << 29, "1.5G", "1.6 GB"),
