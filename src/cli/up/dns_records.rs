@@ -37,9 +37,23 @@ pub(crate) async fn check(
         known.extend(public.into_iter().chain([node.advertise]));
     }
     let records = join_all(hosts.iter().map(|host| resolve(host))).await;
-    let mut warnings =
-        hosts.iter().zip(records).filter_map(|(host, found)| judge(host, &found, &known, &suggested));
-    warnings.try_for_each(|warning| ui.say(&warning))
+    for (host, found) in hosts.iter().zip(records) {
+        let Some(warning) = judge(host, &found, &known, &suggested) else { continue };
+        let retry = if awaits_certificate(api, host).await {
+            "; Mill keeps trying to get its certificate"
+        } else {
+            ""
+        };
+        ui.say(&format!("{warning}{retry}"))?;
+    }
+    Ok(())
+}
+
+/// Returns false if that is unknown: the deploy has succeeded, and a warning must not fail it.
+async fn awaits_certificate(api: &Api, host: &str) -> bool {
+    api.routes().await.unwrap_or_default().iter().any(|route| {
+        route.host == host && route.certificate.until.is_none() && route.certificate.exemption.is_none()
+    })
 }
 
 fn judge(host: &str, records: &[IpAddr], nodes: &BTreeSet<IpAddr>, suggested: &[IpAddr]) -> Option<String> {
@@ -50,7 +64,7 @@ fn judge(host: &str, records: &[IpAddr], nodes: &BTreeSet<IpAddr>, suggested: &[
     let foreign =
         records.iter().filter(|record| !nodes.contains(record) && (!has_node || is_comparable(record)));
     let foreign: Vec<IpAddr> = foreign.copied().collect();
-    let advice = format!("point it at {}; Mill keeps trying to get its certificate", list(suggested));
+    let advice = format!("point it at {}", list(suggested));
     if records.is_empty() {
         Some(format!("warning: no DNS record was found for {host}: {advice}"))
     } else if foreign.is_empty() {
@@ -75,7 +89,7 @@ mod tests {
         let judged = |records| judge("a.test", &parse(records), &nodes.iter().copied().collect(), &nodes);
         assert_eq!((judged("203.0.113.2"), judged("203.0.113.1 2001:db8::1")), (None, None));
         for (records, finding) in [
-            ("", "no DNS record was found for a.test: point it at 203.0.113.1, 203.0.113.2;"),
+            ("", "no DNS record was found for a.test: point it at 203.0.113.1, 203.0.113.2"),
             ("203.0.113.1 198.51.100.7", "points at 198.51.100.7, which"),
             ("2001:db8::1", "points at 2001:db8::1, which"),
         ] {
