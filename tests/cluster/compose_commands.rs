@@ -107,6 +107,27 @@ fn failed_migration_is_listed_until_down() {
 }
 
 #[test]
+fn failed_deploy_names_the_previous_version_only_if_one_runs() {
+    run_test(async || {
+        let web = |image: &str| format!("services: {{web: {{image: registry.test/{image}:v1}}}}");
+        let project = Project::new(&web("broken")).await;
+        project
+            .node
+            .fakes
+            .containers
+            .script("broken", Script { ends: Some((ms(0), 1)), ..Script::default() });
+        let error = project.root.expect("up", Exit::Failed).await;
+        assert!(!error.contains("previous version"), "{error}");
+
+        project.root.write("compose.yaml", &web("web"));
+        project.root.expect("up", Exit::Ok).await;
+        project.root.write("compose.yaml", &web("broken"));
+        let error = project.root.expect("up", Exit::Failed).await;
+        assert!(error.contains("web runs its previous version, with 1 of 1 replicas healthy"), "{error}");
+    });
+}
+
+#[test]
 fn optional_dependency_may_fail() {
     run_test(async || {
         for condition in ["service_completed_successfully", "service_healthy"] {

@@ -11,6 +11,8 @@ use mill_model::{AllocId, Failure, NodeName, Timestamp, WorkloadName};
 pub(crate) struct Board {
     /// True if a service's previous version didn't become healthy again.
     pub(super) rollback_failed: bool,
+    /// The services whose rollback has succeeded.
+    pub(super) rolled_back: Vec<WorkloadName>,
     open: Vec<Row>,
     service_width: usize,
     /// Of each alloc that isn't healthy since, the latest last.
@@ -229,6 +231,9 @@ impl Here<'_> {
             Step::RolledBack { gap_ms, failed } => {
                 self.note_gap(*gap_ms);
                 self.board.rollback_failed |= *failed;
+                if !failed {
+                    self.board.rolled_back.extend(self.progress.service.clone());
+                }
                 let result =
                     if *failed { "the previous version isn't healthy" } else { "previous state restored" };
                 let row = self.row(Key::Rollback, "rollback", result.into());

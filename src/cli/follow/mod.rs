@@ -115,7 +115,10 @@ pub(crate) async fn follow(
         }
     }
     view.clear();
-    let text = outcome::outcome(deploy, &view.board)?;
+    let text = match outcome::outcome(deploy, &view.board) {
+        Ok(text) => text,
+        Err(error) => return Err(outcome::with_previous_version(error, api, deploy, &view.board).await),
+    };
     if !ui.json {
         writeln!(ui.data, "{text}")?;
     }

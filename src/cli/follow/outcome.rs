@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use mill_api::Api;
 use mill_api::deploys::{Action, Deploy};
 use mill_api::progress::{FailedService, Outcome};
+use mill_api::services::Service;
 
 use super::board::Board;
 use crate::error::{Because, CliError};
@@ -50,6 +52,29 @@ pub(crate) fn outcome(deploy: &Deploy, board: &Board) -> Result<String, CliError
                 .hint(format!("`mill deploy --attach {by}` follows it")))
         }
     }
+}
+
+/// Adds the services that were rolled back and are healthy now. After a first deploy there are none.
+pub(super) async fn with_previous_version(
+    error: CliError,
+    api: &Api,
+    deploy: &Deploy,
+    board: &Board,
+) -> CliError {
+    if board.rolled_back.is_empty() || !matches!(board.finished(), Some((Outcome::Failed { .. }, _))) {
+        return error;
+    }
+    let mut services = api.services().await.unwrap_or_default();
+    services.retain(|service| {
+        service.workload.project == deploy.project
+            && board.rolled_back.contains(&service.workload.name)
+            && service.deploy < deploy.id
+            && service.healthy > 0
+    });
+    let describe = |Service { workload, healthy, wanted, .. }: &Service| {
+        format!("{} runs its previous version, with {healthy} of {wanted} replicas healthy", workload.name)
+    };
+    services.iter().map(describe).fold(error, CliError::because)
 }
 
 fn done(deploy: &Deploy, board: &Board, took: Duration) -> String {
