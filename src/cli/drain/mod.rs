@@ -1,6 +1,7 @@
 //! `mill drain`, `resume`, `remove`, `leave`: nodes that are to do less.
 
 mod replacements;
+mod volume_loss;
 
 use std::time::Duration;
 
@@ -22,7 +23,7 @@ use super::error::CliError;
 use super::exit::Exit;
 use super::follow::interrupted;
 use super::init::unanswered;
-use super::ui::{Ui, age};
+use super::ui::Ui;
 
 /// Interval for checking which allocs are left. It is short because a person waits.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
@@ -136,7 +137,7 @@ pub(crate) async fn resume(ui: &mut Ui<'_>, api: &Api, args: &ResumeArgs) -> Res
 }
 
 pub(crate) async fn remove(ui: &mut Ui<'_>, api: &Api, args: &RemoveArgs) -> Result<(), CliError> {
-    confirm_volume_loss(ui, &api.volumes().await?, &args.node, args.yes)?;
+    volume_loss::confirm(ui, api, &args.node, args.yes).await?;
     let routes = routes_for_reminder(api).await;
     let node = api.remove_node(&args.node, RemoveQuery { force: args.force }).await?;
     tell_removed(ui, &node, &routes, "is removed from the cluster")
@@ -154,7 +155,7 @@ pub(crate) async fn leave(ui: &mut Ui<'_>, api: &Api, args: &LeaveArgs) -> Resul
         DrainOutcome::Nothing(_) | DrainOutcome::Some => {}
         DrainOutcome::Interrupted => return Err(left_to_itself(&name).because("the node is still a member")),
     }
-    confirm_volume_loss(ui, &api.volumes().await?, &name, args.yes).map_err(|error| CliError {
+    volume_loss::confirm(ui, api, &name, args.yes).await.map_err(|error| CliError {
         hint: Some(format!(
             "{name} is still a member, and drained; `mill resume {name}` makes it schedulable again"
         )),
@@ -167,35 +168,6 @@ pub(crate) async fn leave(ui: &mut Ui<'_>, api: &Api, args: &LeaveArgs) -> Resul
         sleep(LOOK_EVERY).await;
     }
     tell_removed(ui, &node, &routes, "has left the cluster")
-}
-
-/// Names the volumes that the cluster loses with a node. Asks only on a terminal, so that scripts need no flag.
-fn confirm_volume_loss(
-    ui: &mut Ui<'_>,
-    volumes: &[Volume],
-    node: &NodeName,
-    yes: bool,
-) -> Result<(), CliError> {
-    let has_copy = |it: &Volume| it.standby.as_ref().is_some_and(|standby| standby.synced_at.is_some());
-    let is_lost = |it: &&Volume| it.node == *node && !it.node_removed && !it.deleted && it.cloud.is_none();
-    let describe = |volume: &Volume| match volume.backup.as_ref().and_then(|backup| backup.last_at) {
-        _ if has_copy(volume) => {
-            format!("  {0} (`mill volume failover {0}` uses its older standby copy)", volume.id())
-        }
-        Some(at) => format!("  {} (last backup: {})", volume.id(), age(at, ui.talk_terminal.now)),
-        None => format!("  {} (no backup)", volume.id()),
-    };
-    let lost: Vec<String> = volumes.iter().filter(is_lost).map(describe).collect();
-    if lost.is_empty() {
-        return Ok(());
-    }
-    ui.say(&format!("warning: {node} has the only copy of these volumes:"))?;
-    lost.iter().try_for_each(|line| ui.say(line))?;
-    ui.say(
-        "Their data stays on its disk. After the removal, their services can't start until the machine joins again \
-         or you restore or reset the volumes.",
-    )?;
-    ui.confirm(&format!("Remove {node} from the cluster?"), yes || ui.asks.is_none())
 }
 
 /// Returns the error for a node that isn't empty yet. It must be an error, so that `mill drain node-2 && reboot`
@@ -368,32 +340,7 @@ fn list(names: &[String]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use mill_api::backups::BackupStatus;
-
     use super::*;
-    use crate::fixtures::{self, Screen};
-
-    #[test]
-    fn removal_names_the_only_copies_and_asks_only_on_a_terminal() {
-        let mut volumes = fixtures::volumes();
-        volumes[2].backup =
-            Some(BackupStatus { last_at: Some(fixtures::ago(7200)), ..BackupStatus::default() });
-        let listed = "volumes:\n  shop/queue (last backup: 2h ago)\n  shop/cache (no backup)\nTheir";
-        for (node, answer, yes, proceeds) in [
-            ("node-2", None, false, true),
-            ("node-2", Some("\n"), false, false),
-            ("node-2", Some("y\n"), false, true),
-            ("node-2", Some("\n"), true, true),
-            ("node-3", Some("\n"), false, true),
-        ] {
-            let mut screen = Screen::default();
-            let mut keys = answer.map(str::as_bytes);
-            let mut ui = Ui { asks: keys.as_mut().map(|keys| keys as _), ..screen.ui() };
-            let result = confirm_volume_loss(&mut ui, &volumes, &node.parse().unwrap(), yes);
-            assert_eq!(result.is_ok(), proceeds, "{node} {answer:?}");
-            assert_eq!(screen.talk().contains(listed), node == "node-2", "{}", screen.talk());
-        }
-    }
 
     #[test]
     fn removed_node_is_told_with_what_it_knows_and_what_to_do() {
