@@ -138,6 +138,19 @@ impl Connection<'_> {
         let _ = self.save_ssh_logins(&BTreeMap::new(), nodes);
     }
 
+    /// Drops a removed node from the cluster's contexts. Returns the context's name and address, if the latter has changed.
+    /// A failure is ignored: commands then try the node first, and the others after it.
+    pub(crate) fn forget(&self, node: &Node) -> Option<(String, String)> {
+        let (path, name, Context { url, .. }) = self.saved_context()?;
+        let new_url = Contexts::change(&path, |contexts| {
+            for context in contexts.contexts.values_mut().filter(|context| context.url == url) {
+                context.forget(node);
+            }
+            Some(contexts.contexts.get(&name)?.url.clone())
+        });
+        Some((name, new_url.ok()?.filter(|new_url| *new_url != url)?))
+    }
+
     /// Adds logins to the cluster's contexts, along with the addresses of its nodes.
     pub(crate) fn save_ssh_logins(
         &self,

@@ -117,7 +117,22 @@ impl Context {
 
     /// Takes note of where the cluster's nodes are. They have the API at the same port.
     pub(crate) fn learn(&mut self, nodes: &[Node]) {
-        let Ok(own) = self.url.parse::<Address>() else { return };
+        let mut seen = BTreeSet::from([self.url.clone()]);
+        self.others = self.urls_of(nodes).into_iter().filter(|url| seen.insert(url.clone())).collect();
+    }
+
+    /// Drops the addresses and the login of a node that was removed. If `url` is one of them, another node's replaces it.
+    pub(crate) fn forget(&mut self, node: &Node) {
+        let removed = self.urls_of(std::slice::from_ref(node));
+        self.ssh.remove(&node.name);
+        self.others.retain(|url| !removed.contains(url));
+        if removed.contains(&self.url) && !self.others.is_empty() {
+            self.url = self.others.remove(0);
+        }
+    }
+
+    fn urls_of(&self, nodes: &[Node]) -> Vec<String> {
+        let Ok(own) = self.url.parse::<Address>() else { return vec![] };
         let logins = nodes.iter().filter_map(|node| self.ssh.get(&node.name));
         let known = nodes.iter().map(Node::public_address).chain(nodes.iter().map(|node| node.advertise));
         let hosts = logins
@@ -129,10 +144,7 @@ impl Context {
         } else {
             hosts.map(|host| Address::new(host, own.port)).collect()
         };
-
-        let mut seen = BTreeSet::from([self.url.clone()]);
-        self.others =
-            addresses.iter().map(Address::to_string).filter(|url| seen.insert(url.clone())).collect();
+        addresses.iter().map(Address::to_string).collect()
     }
 }
 
@@ -265,6 +277,22 @@ mod tests {
         assert_eq!(context.others, ["https://10.0.0.2:443", "https://[fd00::3]:443"]);
         context.learn(&[node("10.0.0.1")]);
         assert!(context.others.is_empty());
+    }
+
+    #[test]
+    fn removed_node_gives_way_to_another_one_but_a_load_balancer_stays() {
+        let nodes = ["10.0.0.1", "10.0.0.2"]
+            .map(|advertise| Node { advertise: advertise.parse().unwrap(), ..fixtures::nodes().remove(0) });
+        for (url, expected) in [
+            ("https://10.0.0.1:4400", vec!["https://10.0.0.2:4400"]),
+            ("https://10.0.0.2:4400", vec!["https://10.0.0.2:4400"]),
+            ("https://mill.example.com:4400", vec!["https://mill.example.com:4400", "https://10.0.0.2:4400"]),
+        ] {
+            let mut context = context(url);
+            context.learn(&nodes);
+            context.forget(&nodes[0]);
+            assert_eq!([vec![context.url], context.others].concat(), expected);
+        }
     }
 
     #[test]

@@ -138,7 +138,7 @@ pub(super) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, command: &Comm
         Command::Rebalance(args) => rebalance::run(ui, &invocation.api()?, args).await,
         Command::Settings(args) => settings::run(ui, &invocation.api()?, args).await,
         Command::Resume(args) => drain::resume(ui, &invocation.api()?, args).await,
-        Command::Remove(args) => drain::remove(ui, &invocation.api()?, args).await,
+        Command::Remove(args) => drain::remove(ui, invocation, args).await,
         Command::Leave(args) => drain::leave(ui, &invocation.api()?, args).await,
         Command::Inspect(args) => inspect::run(ui, invocation, args).await,
         Command::Why(args) => why::run(ui, invocation, args).await,

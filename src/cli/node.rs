@@ -61,7 +61,7 @@ pub(crate) async fn run(
             NodeSubcommand::Add(args) => add::run(ui, invocation, args).await,
             NodeSubcommand::Label(args) => label::run(ui, &invocation.api()?, args).await,
             NodeSubcommand::List(_) => nodes::run(ui, invocation).await,
-            NodeSubcommand::Remove(args) => drain::remove(ui, &invocation.api()?, args).await,
+            NodeSubcommand::Remove(args) => drain::remove(ui, invocation, args).await,
         },
         MachineCommand::Reboot(args) => reboot::run(ui, invocation, args).await,
         MachineCommand::Upgrade(args) => upgrade::run(ui, invocation, args).await,

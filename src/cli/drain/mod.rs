@@ -23,6 +23,7 @@ use super::error::CliError;
 use super::exit::Exit;
 use super::follow::interrupted;
 use super::init::unanswered;
+use super::invocation::Invocation;
 use super::ui::Ui;
 
 /// Interval for checking which allocs are left. It is short because a person waits.
@@ -136,11 +137,22 @@ pub(crate) async fn resume(ui: &mut Ui<'_>, api: &Api, args: &ResumeArgs) -> Res
     tell(ui, &node, "is schedulable")
 }
 
-pub(crate) async fn remove(ui: &mut Ui<'_>, api: &Api, args: &RemoveArgs) -> Result<(), CliError> {
+pub(crate) async fn remove(
+    ui: &mut Ui<'_>,
+    invocation: &Invocation,
+    args: &RemoveArgs,
+) -> Result<(), CliError> {
+    let api = &invocation.api()?;
+    invocation.connection().learn(&api.nodes().await?);
     volume_loss::confirm(ui, api, &args.node, args.yes).await?;
     let routes = routes_for_reminder(api).await;
     let node = api.remove_node(&args.node, RemoveQuery { force: args.force }).await?;
-    tell_removed(ui, &node, &routes, "is removed from the cluster")
+    let connection = invocation.connection().forget(&node.node);
+    tell_removed(ui, &node, &routes, "is removed from the cluster")?;
+    match connection {
+        Some((context, url)) => ui.say(&format!("the context `{context}` now connects to {url}")),
+        None => Ok(()),
+    }
 }
 
 pub(crate) async fn leave(ui: &mut Ui<'_>, api: &Api, args: &LeaveArgs) -> Result<(), CliError> {
