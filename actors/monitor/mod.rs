@@ -1,5 +1,5 @@
 //! Watches the cluster without a request: records load, judges canaries, sends notifications, ships logs and traces, and
-//! checks the node's network, and for failovers after a boot.
+//! checks the node's network, its backup directory, and for failovers after a boot.
 //!
 //! - owns: one job for each of these
 //! - messages from: none
@@ -21,6 +21,7 @@ pub(crate) mod problems;
 mod records;
 mod shipping;
 mod shipping_tallies;
+mod store_check;
 mod trials;
 pub(crate) mod usage;
 pub(crate) mod volumes;
@@ -59,6 +60,7 @@ impl<B: Backend> Actor for Monitor<B> {
         spawn(ctx, &observer, "log-shipping", shipping::LogShipping::new)?;
         spawn(ctx, &observer, "network-check", network_check::NetworkCheck::new)?;
         spawn(ctx, &observer, "notifications", notifications::Sender::new)?;
+        spawn(ctx, &observer, "store-check", store_check::StoreCheck::new)?;
         spawn(ctx, &observer, "trace-shipping", shipping::TraceShipping::new)?;
         spawn(ctx, &observer, "trials", trials::Judge::new)?;
         Ok(Self(observer))

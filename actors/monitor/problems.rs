@@ -41,7 +41,7 @@ pub(crate) async fn of_node<B: Backend>(observer: &Observer<B>, cluster: &Cluste
     let node = mill_views::warnings::of_node(&observer.view(cluster), &here);
     node.into_iter()
         .chain(shipping_warning(&observer.records.shipped.of(here.clone())))
-        .chain(observer.records.network.borrow().clone())
+        .chain(observer.records.check_warnings())
         .chain(disks)
         .chain(volumes)
         .map(|warning| seen_by(&here, warning))

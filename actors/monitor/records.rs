@@ -23,8 +23,19 @@ pub(crate) struct Records {
     pub(super) first_usage: OnceLock<Instant>,
     pub(super) load: LoadHistory,
     /// The result of the last check of the node's network.
-    pub(crate) network: watch::Sender<Vec<Warning>>,
+    pub(super) network: watch::Sender<Vec<Warning>>,
+    /// The result of the last check of the backup directory.
+    pub(super) store: watch::Sender<Option<Warning>>,
     pub(crate) shipped: ShippingTallies,
+}
+
+impl Records {
+    /// Returns the results of the checks that this node runs in the background.
+    pub(crate) fn check_warnings(&self) -> Vec<Warning> {
+        let mut warnings = self.network.borrow().clone();
+        warnings.extend(self.store.borrow().clone());
+        warnings
+    }
 }
 
 /// A value with the time at which it was read.

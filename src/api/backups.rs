@@ -60,6 +60,11 @@ pub(crate) const BACKUP_MISSING: Advice = Advice::mend(
     "fix the reported cause, then retry with `mill volume backup VOLUME`",
 );
 
+pub(crate) const DIRECTORY_NOT_SHARED: Advice = Advice::mend(
+    "that node can't make or restore backups; if the directory is on another node's disk, the backups are lost with that node",
+    "mount the same shared directory on every node, or choose SFTP or S3 with `mill backup store set LOCATION`",
+);
+
 pub(crate) const STORE_DAMAGED: Advice = Advice::mend(
     "backups that need a missing or damaged file can't be restored, and the store isn't pruned while there are any; new backups send the lost data again",
     "run `mill volume backup VOLUME` for each volume, then `mill backup verify`; check the store's disk",

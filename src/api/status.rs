@@ -117,6 +117,8 @@ pub enum Alarm {
     StoreBackup,
     /// The backup store lacks files, or can't be pruned.
     Store,
+    /// A node doesn't find the repository in the store's directory.
+    StoreDirectory,
     /// The scheduled verification couldn't read a backup.
     Verification,
     /// Two living nodes don't reach each other.
@@ -171,7 +173,7 @@ pub enum Alarm {
     CaExpires,
 }
 
-mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, StoreBackup, Store, Verification, Apart, Runtime, VolumeFull, VolumeCritical, VolumeMissing, VolumeDamaged, VolumeSetAside, VolumeWaits, VolumeStuck, Standby, VolumeUnconfirmed, VolumeDiverged, FileServer, Sealed, DiskFilling, DiskFull, PasswordExpires, ClockSet, Notification, Shipping, PublicDatabase, ContainerPaths, NetworkOverlap, TokenExpires, CaExpires);
+mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, StoreBackup, Store, StoreDirectory, Verification, Apart, Runtime, VolumeFull, VolumeCritical, VolumeMissing, VolumeDamaged, VolumeSetAside, VolumeWaits, VolumeStuck, Standby, VolumeUnconfirmed, VolumeDiverged, FileServer, Sealed, DiskFilling, DiskFull, PasswordExpires, ClockSet, Notification, Shipping, PublicDatabase, ContainerPaths, NetworkOverlap, TokenExpires, CaExpires);
 
 impl Alarm {
     pub const fn as_str(self) -> &'static str {
@@ -185,6 +187,7 @@ impl Alarm {
             Self::Backup => "this node's last backup failed",
             Self::StoreBackup => "a backup is missing",
             Self::Store => "the backup store has a problem",
+            Self::StoreDirectory => "a node can't use the backup directory",
             Self::Verification => "a backup has failed its verification",
             Self::Apart => "two nodes don't reach each other",
             Self::Runtime => "a node's containerd doesn't answer",
@@ -226,6 +229,7 @@ impl Alarm {
             Self::Backup => "node_backup",
             Self::StoreBackup => "backup",
             Self::Store => "backup_store",
+            Self::StoreDirectory => "backup_directory",
             Self::Verification => "backup_verification",
             Self::Apart => "nodes_apart",
             Self::Runtime => "runtime",
@@ -316,6 +320,7 @@ impl Alarm {
             Self::VolumeFull | Self::VolumeCritical => volumes::VOLUME_FULL,
             Self::StoreBackup => backups::BACKUP_MISSING,
             Self::Store => backups::STORE_DAMAGED,
+            Self::StoreDirectory => backups::DIRECTORY_NOT_SHARED,
             Self::Verification => backups::VERIFICATION_FAILED,
             Self::VolumeMissing => volumes::VOLUME_MISSING,
             Self::VolumeDamaged => volumes::VOLUME_DAMAGED,

@@ -174,3 +174,30 @@ async fn only_the_start_of_a_writer_can_disturb_a_backup() {
     let starts = [id(), "shop/wal".parse().unwrap()].map(|id| machine.fakes.volumes.writer_starts(&id));
     assert_eq!(starts, [Some(0), Some(1)]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn status_names_a_node_that_starts_without_the_backup_directory() {
+    let mut cluster = TestCluster::with_cluster(2, 52).await;
+    let api = cluster.machines[0].api();
+    let store = tempfile::tempdir().unwrap();
+    set_store(&api, &store).await;
+    let is_reported = async |expected: bool| {
+        until("the status is current", async || {
+            let warnings = api.status().await.map_err(|error| error.to_string())?.warnings;
+            let found = warnings
+                .iter()
+                .any(|it| it.contains("the backup directory: on node-2, there is no repository"));
+            if found == expected { Ok(()) } else { Err(format!("{warnings:?}")) }
+        })
+        .await;
+    };
+
+    cluster.machines[1].kill().await;
+    let unmounted = tempfile::tempdir().unwrap();
+    fs::rename(store.path(), unmounted.path()).unwrap();
+    cluster.machines[1].revive().await;
+    is_reported(true).await;
+
+    fs::rename(unmounted.path(), store.path()).unwrap();
+    is_reported(false).await;
+}

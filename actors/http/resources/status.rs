@@ -16,35 +16,34 @@ pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
 
 async fn status<B: Backend>(Call { server, caller, cluster, .. }: Call<B>) -> Answer<Status> {
     let cluster = server.with_losses(cluster);
-    let (view, volumes, disks, servers, shipping, networks) = tokio::join!(
+    let (view, volumes, disks, servers, shipping, checks) = tokio::join!(
         server.whole_view(&cluster, &caller),
         volumes::warnings(&server, &cluster, &caller),
         top::disk_warnings(&server, &cluster, &caller),
         file_servers_elsewhere(&server, &cluster, &caller),
         super::shipping::warnings(&server, &cluster, &caller),
-        network_warnings(&server, &cluster, &caller)
+        check_warnings(&server, &cluster, &caller)
     );
     let mut status =
         mill_views::status::status(&view, server.node_name(), &server.about.version, server.now());
-    status.warnings.extend(servers.into_iter().chain(disks).chain(volumes).chain(shipping).chain(networks));
+    status.warnings.extend(servers.into_iter().chain(disks).chain(volumes).chain(shipping).chain(checks));
     status.warnings.extend(expiry::warnings(&cluster, server.now()).iter().map(ToString::to_string));
     Ok(status)
 }
 
-/// The results of each node's check of its network.
-async fn network_warnings<B: Backend>(server: &Server<B>, cluster: &Cluster, caller: &Caller) -> Vec<String> {
+/// The results of each node's checks of its network and its backup directory.
+async fn check_warnings<B: Backend>(server: &Server<B>, cluster: &Cluster, caller: &Caller) -> Vec<String> {
     let others = server
         .ask_others(cluster, caller, |api, _| async move { api.call(status::PROBLEMS, &(), &()).await })
         .await;
-    let kinds = [Alarm::ContainerPaths, Alarm::NetworkOverlap].map(Alarm::kind);
+    let kinds = [Alarm::ContainerPaths, Alarm::NetworkOverlap, Alarm::StoreDirectory].map(Alarm::kind);
     let others = others
         .into_iter()
         .flat_map(|page| page.problems)
         .filter(|problem| kinds.contains(&problem.kind.as_str()));
     server
         .records
-        .network
-        .borrow()
+        .check_warnings()
         .iter()
         .map(ToString::to_string)
         .chain(others.map(|problem| problem.what))
