@@ -175,7 +175,6 @@ async fn each_command_asks_what_it_should() {
     let cluster = Cluster::new();
     let services = "GET /v1/services";
     let projects = "GET /v1/projects";
-    let secrets = "GET /v1/secrets";
     let progress = "GET /v1/deploys/14/progress";
     for (line, asked) in [
         ("status", vec!["GET /v1/status"]),
@@ -199,23 +198,6 @@ async fn each_command_asks_what_it_should() {
         ),
         ("scale web=3 -d", vec![services, r#"POST /v1/projects/shop/services/web/scale {"replicas":3}"#]),
         ("undeploy shop --yes", vec![projects, "DELETE /v1/projects/shop {}", progress]),
-        ("secret list", vec![secrets]),
-        (
-            "secret set db.password hunter2",
-            vec![secrets, r#"PUT /v1/projects/shop/secrets/db.password {"value":{"text":"hunter2"}}"#],
-        ),
-        (
-            "secret set new --shared hunter2",
-            vec![secrets, r#"PUT /v1/secrets/new {"value":{"text":"hunter2"}}"#],
-        ),
-        (
-            "secret set blog/new x",
-            vec![secrets, r#"PUT /v1/projects/blog/secrets/new {"value":{"text":"x"}}"#],
-        ),
-        ("secret get tls.key --version 1", vec![secrets, "GET /v1/secrets/tls.key/value?version=1"]),
-        ("secret history db.password", vec![secrets, "GET /v1/projects/shop/secrets/db.password"]),
-        ("secret roll db.password -d", vec![secrets, "POST /v1/projects/shop/secrets/db.password/roll {}"]),
-        ("secret delete smtp.token --yes", vec![secrets, "DELETE /v1/secrets/smtp.token {}"]),
         ("events --audit --since-id 1", vec!["GET /v1/audit?follow=false&since_id=1"]),
         ("events --audit -n 1", vec!["GET /v1/audit?follow=false"]),
         ("token list", vec!["GET /v1/tokens"]),
@@ -238,6 +220,44 @@ async fn each_command_asks_what_it_should() {
         let silent =
             ["actors restart", "token revoke", "rebalance"].iter().any(|silent| line.starts_with(silent));
         assert_eq!(printed.is_empty(), silent, "{line} printed {printed:?}");
+    }
+}
+
+#[tokio::test]
+async fn secret_commands_send_their_requests() {
+    let cluster = Cluster::new();
+    let secrets = "GET /v1/secrets";
+    for (line, asked) in [
+        ("secret list", vec![secrets]),
+        (
+            "secret set db.password hunter2",
+            vec![
+                secrets,
+                "GET /v1/projects/shop/state",
+                r#"PUT /v1/projects/shop/secrets/db.password {"value":{"text":"hunter2"}}"#,
+            ],
+        ),
+        (
+            "secret set new --shared hunter2",
+            vec![secrets, r#"PUT /v1/secrets/new {"value":{"text":"hunter2"}}"#],
+        ),
+        (
+            "secret set blog/new x",
+            vec![
+                secrets,
+                "GET /v1/projects/blog/state",
+                r#"PUT /v1/projects/blog/secrets/new {"value":{"text":"x"}}"#,
+            ],
+        ),
+        ("secret get tls.key --version 1", vec![secrets, "GET /v1/secrets/tls.key/value?version=1"]),
+        ("secret history db.password", vec![secrets, "GET /v1/projects/shop/secrets/db.password"]),
+        ("secret roll db.password -d", vec![secrets, "POST /v1/projects/shop/secrets/db.password/roll {}"]),
+        ("secret delete smtp.token --yes", vec![secrets, "DELETE /v1/secrets/smtp.token {}"]),
+    ] {
+        let (seen, printed, result) = cluster.run(line).await;
+        result.unwrap_or_else(|error| panic!("{line}: {error:?}"));
+        assert_eq!(seen, asked, "{line}");
+        assert!(!printed.is_empty(), "{line}");
     }
 }
 

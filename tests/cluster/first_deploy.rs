@@ -151,3 +151,32 @@ fn domain_inherits_the_guards_of_its_service_and_an_open_way_is_named() {
         );
     });
 }
+
+#[test]
+fn rotated_secret_outlasts_the_stored_variable_that_it_came_from() {
+    run_test(async || {
+        let node = only_node().await;
+        let laptop = checkout(&node, VARIABLES, Some("")).await;
+        laptop.expect(UP, Exit::Ok).await;
+        laptop.expect("secret set SECRET_KEY rose --roll", Exit::Ok).await;
+
+        checkout(&node, VARIABLES, None).await.expect("up", Exit::Ok).await;
+        assert!(laptop.expect("secret get SECRET_KEY", Exit::Ok).await.ends_with("rose"));
+    });
+}
+
+#[test]
+fn env_file_that_undoes_a_rotation_is_named_by_both_commands() {
+    run_test(async || {
+        let node = only_node().await;
+        let mut client = checkout(&node, VARIABLES, None).await;
+        client.expect("up", Exit::Ok).await;
+        let set = client.expect("secret set SECRET_KEY rose --roll", Exit::Ok).await;
+        assert!(set.contains(".env too, or the next deploy brings the old value back"), "{set}");
+
+        client.answer = Some("n");
+        let declined = client.expect("up", Exit::Refused).await;
+        assert!(declined.contains("SECRET_KEY returns to the value of its version 1"), "{declined}");
+        assert!(client.expect("secret get SECRET_KEY", Exit::Ok).await.ends_with("rose"));
+    });
+}

@@ -12,7 +12,7 @@ use mill_model::{ProjectName, SecretBox, SecretId, SecretName};
 use crate::error::CliError;
 use crate::exit::Exit;
 
-const SECRET: &str = "mill.variables";
+pub(crate) const SECRET: &str = "mill.variables";
 
 fn secret_of(project: &ProjectName) -> Result<SecretId, CliError> {
     let name = SecretName::new(SECRET).map_err(|error| CliError::new(Exit::Failed, error.to_string()))?;
@@ -43,7 +43,7 @@ pub(crate) async fn for_model(
 }
 
 /// Returns the variables with their version, which is 0 if none is stored.
-pub(super) async fn newest(api: &Api, project: &ProjectName) -> Result<(u32, Variables), CliError> {
+pub(crate) async fn newest(api: &Api, project: &ProjectName) -> Result<(u32, Variables), CliError> {
     let (api, id) = (api.clone().consistent(), secret_of(project)?);
     match api.secret_history(&id).await {
         Err(ClientError::Refused(refusal)) if refusal.code == Code::NotFound => Ok((0, Variables::new())),

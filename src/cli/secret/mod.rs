@@ -1,6 +1,7 @@
 //! Implements the `mill secret` command.
 
 mod value;
+mod variable;
 mod which;
 
 use std::fmt::Write as _;
@@ -190,6 +191,8 @@ async fn set(ui: &mut Ui<'_>, api: &Api, invocation: &Invocation, args: &SetArgs
         (None, Some(file)) => value::from_file(file)?,
         (None, None) => value::asked_for(ui, &secret)?,
     };
+    // If the command is interrupted between the two, the next deploy sets the secret.
+    variable::update(ui, api, &secret, &value).await?;
     let done = api.set_secret(&secret, value).await?;
     for warning in &done.warnings {
         let hint = warning.hint.as_ref().map(|hint| format!(" ({hint})")).unwrap_or_default();

@@ -51,11 +51,24 @@ impl NewSecrets {
     }
 
     /// Names the stored secrets that get another value.
-    pub(super) fn warnings(&self) -> impl Iterator<Item = Warning> {
-        self.0.iter().filter(|(_, (version, _))| *version > 1).map(|(id, _)| {
-        let hint = format!("a database keeps the password that it was created with; `mill secret history {id}` lists the versions");
-        Warning::new(WarningCode::SecretChanged, format!("the secret {id} gets a new value"), hint)
-    })
+    pub(super) fn warnings(&self, cluster: &Cluster, seal: &impl Seal) -> Vec<Warning> {
+        let mut warnings = vec![];
+        for (id, (_, value)) in self.0.iter().filter(|(_, (version, _))| *version > 1) {
+            let history = format!("`mill secret history {id}` lists the versions");
+            warnings.push(match version_with(cluster, id, value, seal) {
+                Some(version) => Warning::new(
+                    WarningCode::SecretChanged,
+                    format!("the secret {id} returns to the value of its version {version}"),
+                    format!("if that value was replaced on purpose, update the env file or variable that this deploy takes it from; {history}"),
+                ),
+                None => Warning::new(
+                    WarningCode::SecretChanged,
+                    format!("the secret {id} gets a new value"),
+                    format!("a database keeps the password that it was created with; {history}"),
+                ),
+            });
+        }
+        warnings
     }
 
     /// Warns if another environment gets the secrets of production, because both are deployed with the same `.env`.
@@ -127,4 +140,12 @@ format!("give it its own with `mill env set -p {project} NAME=VALUE`, or `mill e
 fn newest(cluster: &Cluster, id: &SecretId, seal: &impl Seal) -> Option<SecretBox<Vec<u8>>> {
     let secret = cluster.secret(id)?;
     seal.open(&id.to_string(), &secret.versions.get(&secret.latest)?.sealed).ok()
+}
+
+/// Returns the last version of a secret that had this value.
+fn version_with(cluster: &Cluster, id: &SecretId, value: &Value, seal: &impl Seal) -> Option<u32> {
+    let label = id.to_string();
+    let mut versions = cluster.secret(id)?.versions.iter().rev();
+    let found = versions.find(|(_, it)| seal.open(&label, &it.sealed).is_ok_and(|old| old == *value.bytes()));
+    found.map(|(number, _)| *number)
 }

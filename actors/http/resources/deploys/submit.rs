@@ -104,7 +104,7 @@ pub(in crate::http) async fn prepare_run<B: Backend>(
     let PreparedDeploy { mut target, secrets, .. } = prepare(server, caller, request, Purpose::Run).await?;
     privileges::check(&server.cluster(), &caller.role, &target)?;
     Box::pin(create_preview(server, caller, request, &target.name)).await?;
-    let warnings = secrets.warnings().collect();
+    let warnings = secrets.warnings(&server.cluster(), server.backend.seal());
     secrets.store(server, caller, &mut target, &BTreeSet::new()).await?;
     Ok((target, warnings))
 }
@@ -169,8 +169,8 @@ async fn prepare<B: Backend>(
     let (mut parsed, secrets) = read(caller, request, &cluster, server.backend.seal())?;
     override_images(&mut parsed, request)?;
     level::apply_defaults(&mut parsed.spec, cluster.level);
-    let mut warnings: Vec<_> =
-        parsed.warnings.iter().cloned().map(Warning::from).chain(secrets.warnings()).collect();
+    let mut warnings: Vec<_> = parsed.warnings.iter().cloned().map(Warning::from).collect();
+    warnings.extend(secrets.warnings(&cluster, server.backend.seal()));
     warnings.extend(secrets.shared_with_production(server, caller, request));
     if purpose != Purpose::Run {
         grants::check_lifetime(&caller.grant, request)?;
