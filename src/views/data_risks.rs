@@ -8,9 +8,28 @@ use mill_api::plan::{Warning, WarningCode};
 use mill_fsm::Cluster;
 use mill_model::names::VolumeName;
 use mill_model::volume::is_local_copy;
-use mill_model::{ContainerSpec, ProjectSpec, VolumeId, WorkloadName};
+use mill_model::{ContainerSpec, ProjectSpec, ServiceSpec, VolumeId, WorkloadName};
 
 use crate::plan::Notes;
+
+/// Warns of each service that a rollback returns to another image, on data that its present one has written.
+pub fn downgrades(cluster: &Cluster, target: &ProjectSpec) -> Vec<Warning> {
+    let Some(project) = cluster.projects.get(&target.name) else { return vec![] };
+    let mut warnings = vec![];
+    for ServiceSpec { name, container, .. } in &target.services {
+        let Some(present) = project.services.get(name).map(|service| &service.spec.container) else {
+            continue;
+        };
+        if container.is_stateful() && present.is_stateful() && container.image != present.image {
+            warnings.push(Warning::new(
+                WarningCode::Other,
+                format!("{name} returns to an earlier image, but its data isn't rolled back"),
+                "if the later version has converted the data, deploy that version again or restore a backup",
+            ));
+        }
+    }
+    warnings
+}
 
 /// The storage behind a path of a container.
 #[derive(PartialEq)]

@@ -128,6 +128,27 @@ fn failed_deploy_names_the_previous_version_only_if_one_runs() {
 }
 
 #[test]
+fn rollback_warns_of_an_earlier_image_only_for_a_service_with_data() {
+    run_test(async || {
+        let file = |version: &str| {
+            format!(
+                "services:
+  db: {{image: registry.test/db:{version}, volumes: ['data:/data']}}
+  web: {{image: registry.test/web:{version}}}
+volumes: {{data: {{}}}}"
+            )
+        };
+        let project = Project::new(&file("v1")).await;
+        project.starts("up").await;
+        project.root.write("compose.yaml", &file("v2"));
+        project.starts("up").await;
+
+        let text = project.root.expect("rollback", Exit::Ok).await;
+        assert!(text.contains("db returns to an earlier image") && !text.contains("web returns"), "{text}");
+    });
+}
+
+#[test]
 fn optional_dependency_may_fail() {
     run_test(async || {
         for condition in ["service_completed_successfully", "service_healthy"] {

@@ -92,6 +92,10 @@ fn done(deploy: &Deploy, board: &Board, took: Duration) -> String {
         }
         Action::Deploy if !board.changed() => format!("{project} is up to date: nothing changed"),
         Action::Deploy => format!("deployed {project} #{id} in {took}"),
+        Action::Rollback { to } if !board.changed() => format!(
+            "{project} already runs the config of #{to}: nothing changed\n\
+             `mill history {project}` lists the earlier deploys, and `mill rollback {project} --to N` selects one"
+        ),
         Action::Rollback { to } => format!("rolled back {project} to #{to} as #{id} in {took}"),
         Action::Scale { service, replicas, .. } => {
             format!("scaled {project}/{service} to {replicas} as #{id} in {took}")

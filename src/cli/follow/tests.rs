@@ -284,6 +284,12 @@ async fn each_action_has_its_last_word() {
     gap[10].step = Step::Done { took_ms: 2630, gap_ms: Some(1200) };
     for (events, action, word) in [
         (&unchanged, Action::Deploy, "shop is up to date: nothing changed\n"),
+        (
+            &unchanged,
+            Action::Rollback { to: DeployId(12) },
+            "shop already runs the config of #12: nothing changed\n\
+             `mill history shop` lists the earlier deploys, and `mill rollback shop --to N` selects one\n",
+        ),
         (&gap, Action::Deploy, "deployed shop #14 in 2.7s\nweb had no healthy replica for 1.2s\n"),
         (&rollout(), Action::Rollback { to: DeployId(12) }, "rolled back shop to #12 as #14 in 2.7s\n"),
         (
