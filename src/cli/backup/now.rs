@@ -54,13 +54,16 @@ pub(super) async fn run(ui: &mut Ui<'_>, api: &Api, project: Option<&ProjectName
         }
     }
 
-    let Some((_, last)) = failures.last() else { return Ok(()) };
-    let mut summary = CliError::new(
-        Exit::Failed,
-        format!("{} of {} volumes weren't backed up", failures.len(), volumes.len()),
-    );
-    summary.hint.clone_from(&last.hint);
-    Err(failures
-        .iter()
-        .fold(summary, |summary, (id, error)| summary.because(format!("{id}: {}", error.in_a_line()))))
+    if failures.is_empty() {
+        return Ok(());
+    }
+    let message = format!("{} of {} volumes weren't backed up", failures.len(), volumes.len());
+    let mut summary = CliError::new(Exit::Failed, message);
+    for (id, error) in failures {
+        // The cluster's refusals don't all name the volume.
+        let line = error.in_a_line();
+        let is_named = line.contains(&id.to_string());
+        summary = summary.because(if is_named { line } else { format!("{id}: {line}") });
+    }
+    Err(summary.hint("fix the causes, and run the command again"))
 }

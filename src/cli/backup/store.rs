@@ -39,7 +39,8 @@ enum StoreCommand {
     /// The repository uses restic's format, so `restic` can open it with the passphrase. Keep the passphrase safe: the
     /// cluster doesn't store it, and you need it to restore backups after the cluster is lost.
     ///
-    /// Every node must be able to reach the store. For SFTP, nodes run `ssh` as root. For S3, this command reads
+    /// Every node must be able to reach the store. For SFTP, nodes run `ssh` as root: each needs a key that the server
+    /// accepts, and the server's host key in `/root/.ssh/known_hosts`. For S3, this command reads
     /// AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_DEFAULT_REGION.
     ///
     /// On a terminal, the command offers a nightly schedule for all volumes and written project directories.
@@ -97,7 +98,14 @@ async fn set(ui: &mut Ui<'_>, api: &Api, args: &SetArgs) -> Result<(), CliError>
         return Err(CliError::usage("the two passphrases differ").hint("try again"));
     }
     let request = request(&args.location, login, &typed);
+    let previous = api.call(STORE, &(), &()).await.ok();
     let store = api.call(SET_STORE, &(), &request).await?;
+    if let Some(previous) = previous.filter(|previous| previous.location != store.location) {
+        ui.say(&format!(
+            "note: earlier backups stay in {}, and Mill no longer lists them; `mill backup now` saves all volumes to the new store",
+            previous.location
+        ))?;
+    }
     store.problems.iter().try_for_each(|problem| ui.say(&format!("warning: {problem}")))?;
     let store = schedule::offer(ui, api, store, args.schedule.as_deref()).await?;
     ui.answer(&store, |store, _| {

@@ -103,11 +103,8 @@ pub(crate) async fn back_up(ui: &mut Ui<'_>, api: &Api, id: &VolumeId) -> Result
             match api.call(volumes::GET, id, &()).await.map(|volume| volume.backup.unwrap_or_default()) {
                 Ok(status) if !status.requested => return Ok::<_, CliError>(status),
                 Ok(status) if said_at.elapsed() >= PROGRESS_EVERY => {
-                    ui.say(
-                        &status
-                            .running
-                            .map_or_else(|| "waiting for another backup of the project".to_owned(), progress),
-                    )?;
+                    let waiting = || "waiting for another backup of the project".to_owned();
+                    ui.say(&format!("{id}: {}", status.running.map_or_else(waiting, progress)))?;
                     said_at = Instant::now();
                 }
                 Err(error) if !error.is_transient() => return Err(error.into()),
@@ -125,7 +122,7 @@ pub(crate) async fn back_up(ui: &mut Ui<'_>, api: &Api, id: &VolumeId) -> Result
     let (None, Some(last)) = (&status.failure, &status.last) else {
         return Err(CliError::new(Exit::Failed, format!("{id} wasn't backed up"))
             .because(status.failure.as_deref().unwrap_or("the cluster's backup store has changed"))
-            .hint("its earlier backups are still there"));
+            .hint(format!("fix the cause, and run `mill volume backup {id}` again")));
     };
     if status.state_failed {
         ui.say("warning: the store lacks the cluster's current state or an image; `mill status` shows why")?;
