@@ -92,9 +92,8 @@ fn write_refused(text: &mut String, calls: &RefusedCalls, terminal: &Terminal) {
     let what = format!("{to} doesn't allow {from}: {attempts} refused");
     let _ = writeln!(text, "{} (last {})", terminal.paint(Colour::Red, &what), age(calls.last, terminal.now));
     if let Some((from, to)) = calls.from.as_ref().zip(calls.to.as_ref()) {
-        let hint = format!(
-            "`allow from=\"{from}\"` in the config of {to} allows the connection; list all other clients there too"
-        );
+        let hint =
+            format!("if {from} is meant to connect, add it to `allow` of {to}, along with all other clients");
         let _ = writeln!(text, "  {} {hint}", terminal.paint(Colour::Cyan, "hint:"));
     }
 }

@@ -70,7 +70,7 @@ pub fn step_hint(cluster: &Cluster, deploy: &Deploy, step: &Step) -> Option<Stri
         }
         StepReason::RollbackFailed { .. } => (failed_rollback_hint(deploy, step), false),
         StepReason::Regression(_) => (
-            format!("`mill logs {}/{} --all` shows the logs of the new version", deploy.project, step.name),
+            format!("`mill logs {}/{} --all` shows the logs of both versions", deploy.project, step.name),
             false,
         ),
         StepReason::Dependency { .. }

@@ -142,9 +142,7 @@ impl ComposeFiles {
         {
             error = error.because(format!("{} is read only if `-f` names it too", skipped.display()));
         }
-        error.findings(findings).hint(
-            "fix the errors above; `mill up SERVICE…` skips those of other services; nothing was changed",
-        )
+        error.findings(findings).hint("fix the errors above; nothing was changed")
     }
 
     /// Its name in messages.
