@@ -18,7 +18,7 @@ pub(super) async fn confirm(ui: &mut Ui<'_>, api: &Api, node: &NodeName, yes: bo
 
     // A volume that a restore has created has no backup on record, but the store has one. A store that fails must not prevent the removal.
     let mut stored = vec![];
-    if lost.iter().any(|volume| last_backup(volume, &[]).is_none()) {
+    if lost.iter().any(|volume| last_backup(volume).is_none()) {
         stored = api.call(LIST, &(), &()).await.unwrap_or_default();
     }
     ask(ui, &lost, &stored, node, yes)
@@ -35,10 +35,17 @@ fn ask(
     for volume in lost {
         let id = volume.id();
         let has_standby = volume.standby.as_ref().is_some_and(|standby| standby.synced_at.is_some());
-        let fallback = match last_backup(volume, stored) {
+        let now = ui.talk_terminal.now;
+        let of_name = stored.iter().find(|backup| backup.latest && backup.volume.as_ref() == Some(&id));
+        let fallback = match (last_backup(volume), of_name) {
             _ if has_standby => format!("`mill volume failover {id}` uses its older standby copy"),
-            Some(at) => format!("last backup: {}", age(at, ui.talk_terminal.now)),
-            None => "no backup".to_owned(),
+            (Some(at), _) => format!("last backup: {}", age(at, now)),
+            // The volume may have been restored from that backup, or created empty.
+            (None, Some(backup)) => format!(
+                "no backup of its own; an earlier volume of that name was saved {}",
+                age(backup.at, now)
+            ),
+            (None, None) => "no backup found".to_owned(),
         };
         ui.say(&format!("  {id} ({fallback})"))?;
     }
@@ -49,10 +56,8 @@ fn ask(
     ui.confirm(&format!("Remove {node} from the cluster?"), yes || ui.asks.is_none())
 }
 
-fn last_backup(volume: &Volume, stored: &[StoredBackup]) -> Option<Timestamp> {
-    let recorded = volume.backup.as_ref().and_then(|backup| backup.last_at);
-    let id = Some(volume.id());
-    recorded.or_else(|| Some(stored.iter().find(|backup| backup.latest && backup.volume == id)?.at))
+fn last_backup(volume: &Volume) -> Option<Timestamp> {
+    volume.backup.as_ref()?.last_at
 }
 
 #[cfg(test)]
@@ -81,7 +86,9 @@ mod tests {
             latest: true,
             with: vec![],
         }];
-        let listed = "shop/queue (last backup: 2h ago)\n  shop/restored (last backup: 3m ago)\n  shop/cache (no backup)\n";
+        let listed = "shop/queue (last backup: 2h ago)\n  \
+            shop/restored (no backup of its own; an earlier volume of that name was saved 3m ago)\n  \
+            shop/cache (no backup found)\n";
 
         for (answer, yes, proceeds) in [
             (None, false, true),
