@@ -336,8 +336,10 @@ impl Here<'_> {
         self.news("failed", subject, RowStyle::Bad)
     }
 
+    /// Each report has the longest gap since the deploy began, so that of a rollback replaces that of the update.
     fn note_gap(&mut self, gap_ms: Option<u64>) {
         if let (Some(gap), Some(service)) = (gap_ms, self.progress.service.clone()) {
+            self.board.gaps.retain(|(other, _)| *other != service);
             self.board.gaps.push((service, Duration::from_millis(gap)));
         }
     }

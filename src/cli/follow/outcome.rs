@@ -25,9 +25,8 @@ pub(crate) fn outcome(deploy: &Deploy, board: &Board) -> Result<String, CliError
     match outcome {
         Outcome::Succeeded => Ok(done(deploy, board, *took)),
         Outcome::Failed { services, not_rolled_back, completed_tasks } => {
-            let kept = not_rolled_back
-                .iter()
-                .map(|name| format!("{name} was not rolled back, and runs the new version"));
+            let kept =
+                not_rolled_back.iter().map(|name| format!("{name} keeps its new version, which didn't fail"));
             let ran =
                 completed_tasks.iter().map(|name| format!("the task {name} has run, which can't be undone"));
             Err(kept.chain(ran).fold(failed(deploy, board, services), CliError::because))

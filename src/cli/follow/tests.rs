@@ -213,6 +213,18 @@ async fn a_failure_ends_with_reasons_log_lines_and_exit_code_1() {
 }
 
 #[tokio::test]
+async fn rollback_after_an_update_reports_only_the_longest_gap() {
+    let mut events = failure();
+    let update = events.iter_mut().find(|event| matches!(event.step, Step::RollingBack { .. })).unwrap();
+    update.step = Step::Done { took_ms: 6500, gap_ms: Some(900) };
+
+    let error = Server::that_tells(&events).follow(&mut Screen::default(), Action::Deploy).await.unwrap_err();
+    let reasons = error.because.iter().map(|because| because.reason.as_str());
+    let gaps: Vec<&str> = reasons.filter(|reason| reason.contains("no healthy replica")).collect();
+    assert_eq!(gaps, ["web had no healthy replica for 1.4s"]);
+}
+
+#[tokio::test]
 async fn hint_names_the_logs_of_the_dependency_that_crashed() {
     let crash = Step::Failed { failure: Failure::Exited { code: 1 }, attempt: 1, log_tail: vec![] };
     let skipped =
