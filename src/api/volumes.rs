@@ -172,6 +172,11 @@ impl Volume {
         VolumeId::new(&self.project, &self.name)
     }
 
+    /// Returns false if the volume is being deleted, or is excluded from backups.
+    pub fn expects_backup(&self) -> bool {
+        !self.deleted && self.backup.as_ref().is_none_or(|status| !status.excluded)
+    }
+
     /// Returns the used share of the volume, in percent. `None` if it has no size, or its use is unknown.
     pub fn percent(&self) -> Option<u64> {
         let (used, size) = (self.used?, self.size.nonzero()?);

@@ -10,12 +10,14 @@ use mill_api::backups::{
 use mill_api::secrets::Value;
 use mill_api::transfers::{BEGIN, REPLACED, REVERT, RevertRequest, TransferKind, TransferRequest};
 use mill_api::{Api, volumes};
+use mill_cli::Exit;
 use mill_drivers::containers::{ExecOutcome, Script};
 use mill_drivers::volumes::Volumes as _;
 use mill_model::VolumeId;
 use tempfile::TempDir;
 use tokio::time::sleep;
 
+use super::client::{Client, only_node, run_test};
 use super::machine::TestNode;
 use super::test_cluster::TestCluster;
 use super::transfers::ended;
@@ -200,4 +202,30 @@ async fn status_names_a_node_that_starts_without_the_backup_directory() {
 
     fs::rename(unmounted.path(), store.path()).unwrap();
     is_reported(false).await;
+}
+
+#[test]
+fn verification_names_a_volume_that_has_no_backup() {
+    const COMPOSE: &str = "services:
+  web: {image: registry.test/web:v1, volumes: ['uploads:/uploads']}
+  db: {image: registry.test/db:v1, volumes: ['data:/data']}
+volumes: {uploads: {}, data: {}}";
+
+    run_test(async || {
+        let node = only_node().await;
+        let store = tempfile::tempdir().unwrap();
+        set_store(&node.api(), &store).await;
+        let client = Client::on_node(&node);
+        client.write("compose.yaml", COMPOSE);
+        client.expect("up", Exit::Ok).await;
+        client.expect("volume backup uploads", Exit::Ok).await;
+
+        let partial = client.expect("backup verify", Exit::Ok).await;
+        assert!(partial.contains("notes/data has no backup to verify"), "{partial}");
+
+        client.expect("backup now", Exit::Ok).await;
+        let complete = client.expect("backup verify", Exit::Ok).await;
+        assert_eq!(complete.matches("is intact").count(), 2, "{complete}");
+        assert!(!complete.contains("warning"), "{complete}");
+    });
 }

@@ -27,11 +27,7 @@ pub(super) struct NowArgs {
 pub(super) async fn run(ui: &mut Ui<'_>, api: &Api, project: Option<&ProjectName>) -> Result<(), CliError> {
     let api = &api.clone().consistent();
     let mut volumes = api.volumes().await?;
-    volumes.retain(|volume| {
-        !volume.deleted
-            && project.is_none_or(|name| *name == volume.project)
-            && volume.backup.as_ref().is_none_or(|status| !status.excluded)
-    });
+    volumes.retain(|volume| volume.expects_backup() && project.is_none_or(|name| *name == volume.project));
     if volumes.is_empty() {
         return Err(CliError::new(Exit::Failed, "there is no volume to back up")
             .hint("`mill volume list` shows the volumes"));

@@ -170,10 +170,10 @@ pub(crate) async fn list(
     let mut all = stored(ui, api).await?;
     all.retain(|backup| volume.is_none() || backup.volume == volume);
     all.sort_by(|one, other| one.volume.cmp(&other.volume));
-    let subject = volume.map(|id| format!(" of {id}")).unwrap_or_default();
-    let if_empty = format!(
-        "no backups{subject}; create one with `mill volume backup VOLUME`, or schedule them with `mill backup schedule nightly`"
-    );
+    let if_empty = match volume {
+        Some(id) => format!("no backups of {id}; `mill volume backup {id}` makes one"),
+        None => "no backups; `mill backup now` backs up all volumes".to_owned(),
+    };
     ui.list(&all, &if_empty, render)
 }
 
@@ -258,7 +258,10 @@ pub(crate) async fn verify(
     };
     if volumes.is_empty() {
         return Err(CliError::new(Exit::Failed, "the store has no backup of a volume")
-            .hint("`mill volume backup VOLUME` makes one"));
+            .hint("`mill backup now` backs up all volumes"));
+    }
+    if args.volume.is_none() {
+        warn_of_missing_backups(ui, api, &volumes).await?;
     }
     let mut failure = None;
     for id in &volumes {
@@ -292,4 +295,14 @@ pub(crate) async fn verify(
         })?;
     }
     failure.map_or(Ok(()), Err)
+}
+
+/// Names the volumes that aren't among `saved`, so that a successful check isn't taken to cover them.
+async fn warn_of_missing_backups(ui: &mut Ui<'_>, api: &Api, saved: &[VolumeId]) -> Result<(), CliError> {
+    let volumes = api.volumes().await?;
+    let expected = volumes.iter().filter(|volume| volume.expects_backup()).map(volumes::Volume::id);
+    for id in expected.filter(|id| !saved.contains(id)) {
+        ui.say(&format!("warning: {id} has no backup to verify; `mill volume backup {id}` makes one"))?;
+    }
+    Ok(())
 }
