@@ -24,6 +24,11 @@ use super::transfers::ended;
 use super::volumes::id;
 use super::{secs, until};
 
+const TWO_VOLUMES: &str = "services:
+  web: {image: registry.test/web:v1, volumes: ['uploads:/uploads']}
+  db: {image: registry.test/db:v1, volumes: ['data:/data']}
+volumes: {uploads: {}, data: {}}";
+
 const DB: &str = r#"project "shop"
 service "db" {
     image "db:1"
@@ -206,17 +211,12 @@ async fn status_names_a_node_that_starts_without_the_backup_directory() {
 
 #[test]
 fn verification_names_a_volume_that_has_no_backup() {
-    const COMPOSE: &str = "services:
-  web: {image: registry.test/web:v1, volumes: ['uploads:/uploads']}
-  db: {image: registry.test/db:v1, volumes: ['data:/data']}
-volumes: {uploads: {}, data: {}}";
-
     run_test(async || {
         let node = only_node().await;
         let store = tempfile::tempdir().unwrap();
         set_store(&node.api(), &store).await;
         let client = Client::on_node(&node);
-        client.write("compose.yaml", COMPOSE);
+        client.write("compose.yaml", TWO_VOLUMES);
         client.expect("up", Exit::Ok).await;
         client.expect("volume backup uploads", Exit::Ok).await;
 
@@ -227,5 +227,22 @@ volumes: {uploads: {}, data: {}}";
         let complete = client.expect("backup verify", Exit::Ok).await;
         assert_eq!(complete.matches("is intact").count(), 2, "{complete}");
         assert!(!complete.contains("warning"), "{complete}");
+    });
+}
+
+#[test]
+fn backup_without_its_directory_names_the_remedy() {
+    run_test(async || {
+        let node = only_node().await;
+        let store = tempfile::tempdir().unwrap();
+        set_store(&node.api(), &store).await;
+        let client = Client::on_node(&node);
+        client.write("compose.yaml", TWO_VOLUMES);
+        client.expect("up", Exit::Ok).await;
+
+        let unmounted = tempfile::tempdir().unwrap();
+        fs::rename(store.path(), unmounted.path()).unwrap();
+        let error = client.expect("backup now", Exit::Failed).await;
+        assert!(error.contains("mount the same shared directory on every node"), "{error}");
     });
 }

@@ -9,7 +9,7 @@ use mill_control::backups::History;
 use mill_drivers::containers::{ContainerError, Containers as _};
 use mill_drivers::error_chain;
 use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
-use mill_drivers::store::{SaveSource, StoreError};
+use mill_drivers::store::{Location, SaveSource, StoreError};
 use mill_drivers::volumes::{MountedVolume, VolumeError, Volumes as _};
 use mill_fsm::Cluster;
 use mill_fsm::backup::SavedBackup;
@@ -45,6 +45,10 @@ pub(super) struct Backup {
 pub(super) enum BackupError {
     #[error(transparent)]
     Store(#[from] StoreError),
+    #[error(
+        "there is no repository at {0}; mount the same shared directory on every node, or choose SFTP or S3 with `mill backup store set LOCATION`"
+    )]
+    NoDirectory(String),
     #[error("{id}")]
     Volume { id: VolumeId, source: VolumeError },
     #[error("`before` can't run")]
@@ -122,7 +126,14 @@ impl Backup {
                 Err(source) => return Err(BackupError::Volume { id, source }),
             }
         }
-        self.snapshots = store.list().await?.snapshots;
+        self.snapshots = match store.list().await {
+            Err(StoreError::Missing { location })
+                if matches!(location.parse(), Ok(Location::Directory(_))) =>
+            {
+                return Err(BackupError::NoDirectory(location));
+            }
+            listed => listed?.snapshots,
+        };
         Ok(Reply::Mounted(self.mounts.keys().cloned().collect()))
     }
 

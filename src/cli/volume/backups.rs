@@ -144,7 +144,7 @@ pub(super) fn progress(running: RunningBackup) -> String {
         BackupPhase::Queued => "queued".to_owned(),
         BackupPhase::Copying => "copying".to_owned(),
         BackupPhase::Uploading => format!("uploading ({})", space(running.bytes.0)),
-        BackupPhase::Finishing => "finishing".to_owned(),
+        BackupPhase::Finishing => "saved; now saving the cluster's state and images".to_owned(),
     }
 }
 
