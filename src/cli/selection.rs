@@ -134,10 +134,10 @@ impl CommandLine {
             return match is_asked {
                 true => Err(CliError::usage("`--env` needs a Compose file")
                     .because(
-                        "environments are defined in its top-level `x-mill`, and it can't come from a pipe",
+                        "environments are defined in the top-level `x-mill` of a Compose file on disk, and this command has none",
                     )
                     .hint(
-                        "run the command in the project's directory, or name the project with `--project`",
+                        "run the command in the project's directory, or leave out `--env` and name the environment's project, such as `shop-staging`",
                     )),
                 false => Ok(Environments::default()),
             };

@@ -220,8 +220,8 @@ fn choose(
     };
     let Some(wanted) = wanted else {
         return Err(CliError::usage("which project?")
-            .because(format!("no project was specified, there is no {FILE} here, and the cluster doesn't have exactly one project"))
-            .hint(listed));
+            .because(format!("this directory has no Compose file or {FILE}, and the cluster doesn't have exactly one project"))
+            .hint(if names.is_empty() { listed } else { format!("name one with `--project`; {listed}") }));
     };
     projects.into_iter().find(|project| project.name == wanted).ok_or_else(|| {
         CliError::new(Exit::Refused, format!("the cluster has no project `{wanted}`"))
@@ -293,7 +293,7 @@ mod tests {
         gone.pop();
         assert_eq!(choose(gone, None, None).unwrap().name.as_str(), "blog", "there is none else");
         for (names, name, here, hint) in [
-            (&["shop", "blog"][..], None, None, "there are: shop, blog"),
+            (&["shop", "blog"][..], None, None, "`--project`; there are: shop, blog"),
             (&["blog"], None, Some(&here), "there are: blog"),
             (&["blog"], Some("blgo"), None, "did you mean `blog`?"),
             (&[], None, None, "no projects exist yet"),
