@@ -86,6 +86,21 @@ impl CliError {
         self
     }
 
+    /// Adds what a command has left undone if Ctrl-C has ended one of its steps. The step's own hint wouldn't do the rest.
+    #[must_use]
+    pub(crate) fn if_interrupted(self, undone: impl Into<String>) -> Self {
+        const REPEAT: &str = "to do the rest, repeat the command";
+        if self.exit != Exit::Interrupted {
+            return self;
+        }
+        let hint = match &self.hint {
+            Some(hint) if hint.ends_with(REPEAT) => hint.clone(),
+            Some(hint) => format!("{hint}; {REPEAT}"),
+            None => REPEAT.to_owned(),
+        };
+        self.because(undone).hint(hint)
+    }
+
     /// The message and its reasons, for a log.
     pub fn in_a_line(&self) -> String {
         let reasons = self.because.iter().map(|because| because.reason.as_str());
@@ -241,6 +256,20 @@ mod tests {
     fn refused() -> CliError {
         let error = ApiError::new(Code::Conflict, "shop is being deployed").because("#13 is at work");
         ClientError::Refused(Box::new(error.hint("wait for it, or `--replace` it"))).into()
+    }
+
+    #[test]
+    fn interruption_names_the_steps_that_were_left_out() {
+        let detached = CliError::new(Exit::Interrupted, "detached").hint("follow it");
+        assert_eq!(
+            detached
+                .if_interrupted("no data was deleted")
+                .if_interrupted("nothing was deployed")
+                .render(&Terminal::plain()),
+            "error: detached\nbecause: no data was deleted\nbecause: nothing was deployed\n\
+             hint: follow it; to do the rest, repeat the command\n"
+        );
+        assert_eq!(refused().if_interrupted("no data was deleted").hint, refused().hint);
     }
 
     #[test]

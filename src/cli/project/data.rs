@@ -108,7 +108,9 @@ impl InitialData {
             };
             let begun = api.call(BEGIN, id, &request).await?;
             ui.say(&format!("restoring the backup {} from {} into {id}", short_id(&backup.id), backup.at))?;
-            transfer::follow(ui, api, id, begun).await?;
+            transfer::follow(ui, api, id, begun)
+                .await
+                .map_err(|error| error.if_interrupted("nothing was deployed"))?;
         }
         Ok(())
     }

@@ -80,7 +80,7 @@ impl<'a> Down<'a> {
     /// Removes the services, and fails if their data must not be deleted now.
     pub(crate) async fn remove_before_deletion(&self, ui: &mut Ui<'_>, api: &Api) -> Result<(), CliError> {
         let hooks = StopHooks::find(api, self.project).await?;
-        self.remove(ui, api).await?;
+        self.remove(ui, api).await.map_err(|error| error.if_interrupted("no data was deleted"))?;
         hooks.check_before_deletion().await
     }
 

@@ -80,14 +80,18 @@ pub(crate) async fn restart(
         };
 
         // Its dependencies come first.
-        batch.run(ui, api).await?;
+        batch.run(ui, api).await.map_err(in_sequence(false))?;
         batch.services.clear();
         match api.call(RELOAD, workload, &DeployRequest { grace: options.grace, ..request }).await {
             Err(ClientError::Refused(error)) => {
                 reload::warn(ui, workload, &error.message)?;
                 batch.services.push(service);
             }
-            result => follow::begun(ui, api, &result?, options.detach && services.peek().is_none()).await?,
+            result => {
+                let is_last = services.peek().is_none();
+                let followed = follow::begun(ui, api, &result?, options.detach && is_last).await;
+                followed.map_err(in_sequence(is_last))?;
+            }
         }
     }
     Batch { detach: options.detach, ..batch }.run(ui, api).await?;
@@ -115,6 +119,7 @@ impl Batch<'_> {
         let mut changed = vec![];
         for project in &projects {
             target_line::announce(ui, Some(project))?;
+            let is_last = projects.last() == Some(project);
             let own = Batch {
                 services: self
                     .services
@@ -122,16 +127,17 @@ impl Batch<'_> {
                     .copied()
                     .filter(|it| it.workload.project == **project)
                     .collect(),
-                detach: self.detach && projects.last() == Some(project),
+                detach: self.detach && is_last,
                 ..*self
             };
             let has_run_states =
                 api.project_state(project).await?.is_some_and(|state| state.revision.is_some());
-            changed.extend(if has_run_states {
-                own.send(ui, api, project).await?
+            let result = if has_run_states {
+                own.send(ui, api, project).await
             } else {
-                scaling::run(ui, api, &own).await?
-            });
+                scaling::run(ui, api, &own).await
+            };
+            changed.extend(result.map_err(in_sequence(is_last))?);
         }
         Ok(changed)
     }
@@ -151,4 +157,9 @@ impl Batch<'_> {
             deploy.services.into_iter().filter(|service| service.outcome != ServiceOutcome::Unchanged);
         Ok(changed.map(|service| Workload { project: project.clone(), name: service.name }).collect())
     }
+}
+
+/// Returns a function that completes the error of one deploy among several.
+pub(super) fn in_sequence(is_last: bool) -> impl FnOnce(CliError) -> CliError {
+    move |error| if is_last { error } else { error.if_interrupted("the remaining services weren't changed") }
 }

@@ -5,7 +5,7 @@ use mill_api::deploys::{SCALE, ScaleRequest};
 use mill_api::services::{Service, ServiceState};
 use mill_model::{RunAction, Workload};
 
-use super::run_state::Batch;
+use super::run_state::{Batch, in_sequence};
 use crate::error::CliError;
 use crate::follow;
 use crate::ui::Ui;
@@ -28,12 +28,14 @@ pub(super) async fn run(ui: &mut Ui<'_>, api: &Api, batch: &Batch<'_>) -> Result
             RunAction::Start if service.running > 0 || service.state == ServiceState::Deploying => continue,
             // Only a scale has a grace period there.
             RunAction::Restart if grace.is_some() => {
-                follow::begun(ui, api, &stop().await?, false).await?;
+                let stopped = follow::begun(ui, api, &stop().await?, false).await;
+                stopped.map_err(|error| error.if_interrupted(format!("{workload} wasn't started again")))?;
                 api.scale(workload, *wanted).await?
             }
             RunAction::Start | RunAction::Restart => api.restart(workload).await?,
         };
-        follow::begun(ui, api, &deploy, batch.detach && index + 1 == services.len()).await?;
+        let is_last = index + 1 == services.len();
+        follow::begun(ui, api, &deploy, batch.detach && is_last).await.map_err(in_sequence(is_last))?;
         changed.push(workload.clone());
     }
     Ok(changed)

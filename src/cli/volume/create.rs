@@ -123,7 +123,8 @@ pub(crate) async fn seed(ui: &mut Ui<'_>, api: &Api, plan: &Plan, seeds: &[Seed]
         let verb = if *is_withheld { "adding an empty" } else { "copying" };
         ui.say(&format!("{verb} {} to the volume {id} on {}", source.display(), begun.to))?;
         upload(api, id, UploadQuery::default(), archive::pack(walk), unreadable).await?;
-        let done = follow(ui, api, id, begun).await?;
+        let done =
+            follow(ui, api, id, begun).await.map_err(|error| error.if_interrupted("nothing was deployed"))?;
         ui.say(&format!("copied {}", space(done.bytes.0)))?;
     }
     Ok(())
