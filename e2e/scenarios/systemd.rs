@@ -161,8 +161,7 @@ pub(super) fn newer(deb: &Path, folder: &Path) -> Result<PathBuf, Failed> {
     let version = text.lines().find(|line| line.starts_with("Version: ")).or_fail("a version")?;
     fs::write(&control, text.replace(version, "Version: 99.0.0-1")).or_fail("the package's control file")?;
     let binary = unpacked.join("usr/bin/mill");
-    let commit = format!(r"s/\({}+\)[0-9a-f]\{{7\}}/\1fffffff/g", env!("CARGO_PKG_VERSION"));
-    Tool::new("env").args(["LC_ALL=C", "sed", "--in-place", &commit]).args([&binary]).run()?;
+    replace_commit(&binary)?;
     let mut bytes = fs::read(&binary).or_fail("the package's binary")?;
     // behind what the loader reads
     bytes.extend_from_slice(b"newer");
@@ -173,6 +172,21 @@ pub(super) fn newer(deb: &Path, folder: &Path) -> Result<PathBuf, Failed> {
         .run()?;
     fs::remove_dir_all(&unpacked).or_fail("the unpacked package")?;
     Ok(built)
+}
+
+/// Changes the commit in a binary's version to `fffffff`, if it has one.
+///
+/// An optimized build also has the version in the operands of two instructions, as its first and its last eight bytes.
+fn replace_commit(binary: &Path) -> Result<(), Failed> {
+    const OPERAND_BYTES: usize = 8;
+    let output = Tool::new(binary).args(["--version"]).run()?;
+    let old = output.split_whitespace().last().or_fail("the binary's version")?;
+    let Some((number, commit)) = old.split_once('+') else { return Ok(()) };
+    let new = format!("{number}+fffffff");
+
+    let pattern = format!("{old:.OPERAND_BYTES$}").replace('.', r"\.");
+    let script = format!("s/+{commit}/+fffffff/g; s/{pattern}/{new:.OPERAND_BYTES$}/g");
+    Tool::new("env").args(["LC_ALL=C", "sed", "--in-place", &script]).args([binary]).run().map(drop)
 }
 
 /// In place: other processes of the new file, the same containers.
