@@ -1,13 +1,14 @@
 //! Implements the `mill history` command.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::time::Duration;
 
 use clap::Args;
 use mill_api::deploys::{Action, DIFF, DeployDiff, DeployState, DiffKind};
 use mill_api::projects::{HistoryEntry, ProjectDeploy};
-use mill_model::DeployId;
-use mill_model::text::cut;
+use mill_model::text::{cut, short_id};
+use mill_model::{DeployId, Digest, ImageRef};
 
 use super::connection::ConnectionArgs;
 use super::error::CliError;
@@ -127,7 +128,7 @@ fn render(history: &[HistoryEntry], terminal: &Terminal) -> String {
 
 /// Renders deploys with the names of their projects.
 pub(super) fn table<'a>(
-    history: impl Iterator<Item = (&'a str, &'a HistoryEntry)>,
+    history: impl Iterator<Item = (&'a str, &'a HistoryEntry)> + Clone,
     terminal: &Terminal,
 ) -> String {
     let mut table = Table::new([
@@ -145,10 +146,11 @@ pub(super) fn table<'a>(
         ("REASON", Align::Left),
     ])
     .spare(&["BY", "TOOK", "IMAGES", "AUTHOR"]);
+    let names = ImageNames::of(history.clone().flat_map(|(_, entry)| entry.images.values()));
     for (project, entry) in history {
         let commit = entry.commit.as_ref();
         let current = if entry.current { " (current)" } else { "" };
-        let images: Vec<String> = entry.images.values().map(image).collect();
+        let images: Vec<String> = entry.images.values().map(|image| names.name(image)).collect();
         table
             .row()
             .cell(format!("#{}", entry.id))
@@ -167,6 +169,30 @@ pub(super) fn table<'a>(
     table.render(terminal)
 }
 
+/// Names images so that different ones look different. A build outside Git, or `latest`, reuses its tag.
+struct ImageNames<'a> {
+    digests: BTreeMap<String, BTreeSet<&'a Digest>>,
+}
+
+impl<'a> ImageNames<'a> {
+    fn of(images: impl Iterator<Item = &'a ImageRef>) -> Self {
+        let mut digests = BTreeMap::<_, BTreeSet<_>>::new();
+        for used in images {
+            digests.entry(image(used)).or_default().extend(&used.digest);
+        }
+        Self { digests }
+    }
+
+    fn name(&self, used: &ImageRef) -> String {
+        let name = image(used);
+        let is_reused = self.digests.get(&name).is_some_and(|digests| digests.len() > 1);
+        match &used.digest {
+            Some(digest) if is_reused => format!("{name}@{}", short_id(digest.hex())),
+            _ => name,
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -175,5 +201,19 @@ mod tests {
     #[test]
     fn history_says_what_each_deploy_was_and_became() {
         golden::check("history", &render(&fixtures::history(), &fixtures::terminal()));
+    }
+
+    #[test]
+    fn images_with_the_same_tag_are_told_apart_by_their_digests() {
+        let pinned = |name: &str, digit: &str| -> ImageRef {
+            format!("{name}@sha256:{}", digit.repeat(64)).parse().unwrap()
+        };
+        let images =
+            [pinned("web:dev", "a"), pinned("web:dev", "b"), pinned("db:16", "c"), pinned("db:16", "c")];
+
+        let names = ImageNames::of(images.iter());
+
+        let shown = images.each_ref().map(|image| names.name(image));
+        assert_eq!(shown, ["web:dev@aaaaaaaa", "web:dev@bbbbbbbb", "db:16", "db:16"]);
     }
 }
