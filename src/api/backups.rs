@@ -55,6 +55,9 @@ pub const NIGHTLY: &str = "0 3 * * *";
 /// The verification schedule of a new store. Each run downloads all data once.
 pub const WEEKLY: &str = "0 5 * * sun";
 
+/// The remedy for a node that doesn't find the store's directory.
+pub const SHARE_DIRECTORY: &str = "mount the same shared directory on every node, or choose SFTP or S3 with `mill backup store set LOCATION`";
+
 pub(crate) const BACKUP_MISSING: Advice = Advice::mend(
     "earlier backups are intact; a failed backup is retried every ten minutes",
     "fix the reported cause, then retry with `mill volume backup VOLUME`",
@@ -62,7 +65,7 @@ pub(crate) const BACKUP_MISSING: Advice = Advice::mend(
 
 pub(crate) const DIRECTORY_NOT_SHARED: Advice = Advice::mend(
     "that node can't make or restore backups; if the directory is on another node's disk, the backups are lost with that node",
-    "mount the same shared directory on every node, or choose SFTP or S3 with `mill backup store set LOCATION`",
+    SHARE_DIRECTORY,
 );
 
 pub(crate) const STORE_DAMAGED: Advice = Advice::mend(

@@ -231,7 +231,7 @@ fn verification_names_a_volume_that_has_no_backup() {
 }
 
 #[test]
-fn backup_without_its_directory_names_the_remedy() {
+fn backup_and_restore_without_their_directory_name_the_remedy() {
     run_test(async || {
         let node = only_node().await;
         let store = tempfile::tempdir().unwrap();
@@ -239,10 +239,13 @@ fn backup_without_its_directory_names_the_remedy() {
         let client = Client::on_node(&node);
         client.write("compose.yaml", TWO_VOLUMES);
         client.expect("up", Exit::Ok).await;
+        client.expect("backup now", Exit::Ok).await;
 
         let unmounted = tempfile::tempdir().unwrap();
         fs::rename(store.path(), unmounted.path()).unwrap();
-        let error = client.expect("backup now", Exit::Failed).await;
-        assert!(error.contains("mount the same shared directory on every node"), "{error}");
+        for (line, exit) in [("backup now", Exit::Failed), ("volume restore data --yes", Exit::Refused)] {
+            let error = client.expect(line, exit).await;
+            assert!(error.contains("mount the same shared directory on every node"), "{line}: {error}");
+        }
     });
 }

@@ -344,7 +344,10 @@ async fn in_time<B: Backend, T>(
 fn unusable<B: Backend>(server: &Server<B>, error: &StoreError) -> ApiError {
     let hint = match error {
         StoreError::Passphrase => "enter it again, or choose a location that has no repository yet",
-        StoreError::Missing { .. } => "a directory must be mounted on every node",
+        StoreError::Missing { .. } if error.is_missing_directory() => backups::SHARE_DIRECTORY,
+        StoreError::Missing { .. } => {
+            "put the repository back, or select a location with `mill backup store set LOCATION`"
+        }
         StoreError::NoKeyFile => "restore the repository's `keys` directory, or choose another location",
         StoreError::AppendOnly
         | StoreError::Full { .. }

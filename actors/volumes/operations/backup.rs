@@ -7,9 +7,8 @@ use futures::future::try_join_all;
 use mill_api::backups::BackupPhase;
 use mill_control::backups::History;
 use mill_drivers::containers::{ContainerError, Containers as _};
-use mill_drivers::error_chain;
 use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
-use mill_drivers::store::{Location, SaveSource, StoreError};
+use mill_drivers::store::{SaveSource, StoreError};
 use mill_drivers::volumes::{MountedVolume, VolumeError, Volumes as _};
 use mill_fsm::Cluster;
 use mill_fsm::backup::SavedBackup;
@@ -21,7 +20,7 @@ use tokio::time::timeout;
 
 use super::slots::{BackupSlots, Slot};
 use super::snapshot::LocalCopy;
-use super::storage;
+use super::{failed, storage, store_failed};
 use crate::backups::store::OpenStore;
 use crate::member::MemberContext;
 use crate::secrets::redactor_of;
@@ -45,10 +44,6 @@ pub(super) struct Backup {
 pub(super) enum BackupError {
     #[error(transparent)]
     Store(#[from] StoreError),
-    #[error(
-        "there is no repository at {0}; mount the same shared directory on every node, or choose SFTP or S3 with `mill backup store set LOCATION`"
-    )]
-    NoDirectory(String),
     #[error("{id}")]
     Volume { id: VolumeId, source: VolumeError },
     #[error("`before` can't run")]
@@ -65,7 +60,10 @@ pub(super) enum BackupError {
 
 impl From<BackupError> for OperationError {
     fn from(error: BackupError) -> Self {
-        Self::failed(error_chain(&error))
+        match error {
+            BackupError::Store(error) => store_failed(error),
+            error => failed(error),
+        }
     }
 }
 
@@ -126,14 +124,7 @@ impl Backup {
                 Err(source) => return Err(BackupError::Volume { id, source }),
             }
         }
-        self.snapshots = match store.list().await {
-            Err(StoreError::Missing { location })
-                if matches!(location.parse(), Ok(Location::Directory(_))) =>
-            {
-                return Err(BackupError::NoDirectory(location));
-            }
-            listed => listed?.snapshots,
-        };
+        self.snapshots = store.list().await?.snapshots;
         Ok(Reply::Mounted(self.mounts.keys().cloned().collect()))
     }
 

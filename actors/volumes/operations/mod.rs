@@ -13,7 +13,9 @@ mod writers;
 
 use std::sync::Arc;
 
+use mill_api::backups::SHARE_DIRECTORY;
 use mill_drivers::node_drivers::NodeDrivers;
+use mill_drivers::store::StoreError;
 use mill_drivers::{NamedLocks, error_chain};
 use mill_volume::{ErrorKind, Operation, OperationError, OperationResult, Reply};
 
@@ -90,4 +92,11 @@ impl From<CommitError> for OperationError {
 /// Converts an error of this node, the store or the provider.
 fn failed(error: impl std::error::Error) -> OperationError {
     OperationError::failed(error_chain(&error))
+}
+
+fn store_failed(error: StoreError) -> OperationError {
+    if error.is_missing_directory() {
+        return OperationError::failed(format!("{error}; {SHARE_DIRECTORY}"));
+    }
+    failed(error)
 }

@@ -21,7 +21,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
-use super::failed;
+use super::{failed, store_failed};
 use crate::backups::store::OpenStore;
 use crate::member::MemberContext;
 
@@ -151,7 +151,7 @@ async fn find_backups<O: NodeDrivers>(node: &MemberContext<O>, named: &str) -> O
     let drivers = node.outside.drivers();
     let cluster = node.cluster();
     let store = OpenStore::of(&cluster, drivers.stores(), drivers.seal()).map_err(failed)?;
-    let all = store.list().await.map_err(failed)?.snapshots;
+    let all = store.list().await.map_err(store_failed)?.snapshots;
     let set = find(&all, named).and_then(|found| History::new(&cluster, &all).set(found)).unwrap_or_default();
     Ok(Reply::Backups(set.iter().filter_map(|it| Some((it.volume()?.id.clone(), it.id.clone()))).collect()))
 }
@@ -168,7 +168,7 @@ async fn read<O: NodeDrivers>(
     match store.run(task, bytes).await {
         Ok(answer) => Ok(answer.data_bytes),
         Err(error @ StoreError::Full { .. }) => Err(full(volume, &error)),
-        Err(error) => Err(failed(error)),
+        Err(error) => Err(store_failed(error)),
     }
 }
 

@@ -163,6 +163,11 @@ impl StoreError {
     pub fn failed(error: impl fmt::Display) -> Self {
         Self::Failed { reason: error.to_string() }
     }
+
+    /// Returns whether the store is a directory, and this node finds no repository in it.
+    pub fn is_missing_directory(&self) -> bool {
+        matches!(self, Self::Missing { location } if matches!(location.parse(), Ok(Location::Directory(_))))
+    }
 }
 
 /// Describes the first of several problems, and counts the others. `None` if there is none.
