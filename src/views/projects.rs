@@ -3,11 +3,12 @@
 use std::net::Ipv4Addr;
 
 use mill_api::deploys::DeployState;
+use mill_api::plan::{Warning, WarningCode};
 use mill_api::projects::{HistoryEntry, Project, ProjectDeploy};
 use mill_fsm::{Cluster, DeployRecord, Outcome};
 use mill_model::external_address::external_addresses;
 use mill_model::node::public_address;
-use mill_model::{Commit, ImageRef, ProjectSpec, ServiceSpec, WorkloadName};
+use mill_model::{Commit, DeployId, ImageRef, Phase, ProjectSpec, ServiceSpec, Workload, WorkloadName};
 
 use super::{count, deploys, millis};
 
@@ -97,9 +98,38 @@ pub(crate) fn commit(cluster: &Cluster, past: &DeployRecord) -> Option<Commit> {
 
 fn reason(cluster: &Cluster, past: &DeployRecord) -> Option<String> {
     let state = deploys::ended(past.outcome);
+    if state == DeployState::Succeeded {
+        return failure_after_start(cluster, past.deploy);
+    }
     let deploy = cluster.deploys.get(&past.deploy).filter(|_| state == DeployState::Failed)?;
     let step = deploys::failed(deploy).into_iter().next()?;
     Some(format!("{}: {}", step.name, deploys::reason(cluster, deploy, step)))
+}
+
+/// Describes a service for whose health a deploy didn't wait, if all of its listed replicas from that deploy have failed.
+fn failure_after_start(cluster: &Cluster, id: DeployId) -> Option<String> {
+    let deploy = cluster.deploys.get(&id)?;
+    deploy.steps.values().filter(|step| step.ignores_health).find_map(|step| {
+        let service = Workload { project: deploy.project.clone(), name: step.name.clone() };
+        let replicas = cluster.allocs_of(&service).filter(|alloc| alloc.deploy == id && !alloc.is_task);
+        let failures: Option<Vec<_>> = replicas
+            .map(|alloc| match alloc.status.phase {
+                Phase::Healthy => None,
+                Phase::Unhealthy => alloc.status.ailment.as_ref(),
+                _ => alloc.status.last_failure(),
+            })
+            .collect();
+        Some(format!("{} failed after its start: {}", step.name, failures?.first()?))
+    })
+}
+
+/// Warns if a service of the deploy that a rollback returns to has failed after its start.
+pub fn failed_rollback_target(cluster: &Cluster, past: &DeployRecord) -> Option<Warning> {
+    Some(Warning::new(
+        WarningCode::Other,
+        format!("in deploy #{}, {}", past.deploy, failure_after_start(cluster, past.deploy)?),
+        format!("`mill history {}` lists the other deploys", past.target.name),
+    ))
 }
 
 /// Returns the pinned images that a target runs.

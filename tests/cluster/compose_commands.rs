@@ -107,6 +107,30 @@ fn failed_migration_is_listed_until_down() {
 }
 
 #[test]
+fn history_and_rollback_name_a_service_that_failed_after_its_first_start() {
+    run_test(async || {
+        let web = |image: &str| format!("services: {{web: {{image: registry.test/{image}:v1}}}}");
+        let project = Project::new(&web("broken")).await;
+        project
+            .node
+            .fakes
+            .containers
+            .script("broken", Script { ends: Some((ms(0), 1)), ..Script::default() });
+        project.root.expect("up", Exit::Failed).await;
+        project.root.write("compose.yaml", &web("web"));
+        project.root.expect("up", Exit::Ok).await;
+
+        let failure = "web failed after its start: exited with code 1";
+        let history = project.root.expect("history", Exit::Ok).await;
+        let marked: Vec<_> = history.lines().filter(|line| line.contains(failure)).collect();
+        assert!(matches!(marked[..], [line] if line.contains("broken:v1")), "{history}");
+
+        let rollback = project.root.expect("rollback", Exit::Failed).await;
+        assert!(rollback.contains(&format!("in deploy #1, {failure}")), "{rollback}");
+    });
+}
+
+#[test]
 fn failed_deploy_names_the_previous_version_only_if_one_runs() {
     run_test(async || {
         let web = |image: &str| format!("services: {{web: {{image: registry.test/{image}:v1}}}}");

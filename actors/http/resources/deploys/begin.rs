@@ -72,6 +72,7 @@ async fn rollback<B: Backend>(
     let mut warnings = mill_views::exposure::removed_protections(&cluster, &target);
     warnings.extend(about_services(mill_views::data_risks::of(&cluster, &target)));
     warnings.extend(mill_views::data_risks::downgrades(&cluster, &target));
+    warnings.extend(mill_views::projects::failed_rollback_target(&cluster, past));
     let wanted =
         DeployIntent { preconditions: preconditions.unwrap_or_default(), ..DeployIntent::new(kind, target) };
     Ok(Deploy { warnings, ..begin(&server, caller, wanted).await? })
