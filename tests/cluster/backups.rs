@@ -249,3 +249,25 @@ fn backup_and_restore_without_their_directory_name_the_remedy() {
         }
     });
 }
+
+#[test]
+fn late_cancel_says_that_the_restore_has_replaced_the_data() {
+    run_test(async || {
+        let node = only_node().await;
+        let store = tempfile::tempdir().unwrap();
+        set_store(&node.api(), &store).await;
+        let client = Client::on_node(&node);
+        client.write("compose.yaml", TWO_VOLUMES);
+        client.expect("up", Exit::Ok).await;
+        client.expect("backup now", Exit::Ok).await;
+        let before = client.expect("volume cancel data", Exit::Refused).await;
+        assert!(!before.contains("revert"), "{before}");
+
+        client.expect("volume restore data --yes", Exit::Ok).await;
+        let after = client.expect("volume cancel data", Exit::Refused).await;
+        assert!(
+            after.contains("has replaced the data") && after.contains("mill volume revert notes/data"),
+            "{after}"
+        );
+    });
+}

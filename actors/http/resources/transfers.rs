@@ -309,7 +309,8 @@ async fn get<B: Backend>(call: Call<B>, id: VolumeId, query: TransferQuery) -> A
 
 async fn cancel<B: Backend>(call: Call<B>, id: VolumeId) -> Answer<Transfer> {
     let any = || call.cluster.active_transfers().find(|it| it.has(&id));
-    let transfer = call.cluster.transfer_of(&id).or_else(any).ok_or_else(|| none(&id))?;
+    let transfer =
+        call.cluster.transfer_of(&id).or_else(any).ok_or_else(|| nothing_to_cancel(&call.cluster, &id))?;
     if let Kind::Move { from, is_for_drain: true } = transfer.kind {
         let node = call.server.view(&call.cluster).node_name(from);
         return Err(ApiError::new(Code::Conflict, format!("`{id}` is moved because {node} is drained"))
@@ -326,6 +327,18 @@ async fn cancel<B: Backend>(call: Call<B>, id: VolumeId) -> Answer<Transfer> {
         )
         .await?;
     Ok(told)
+}
+
+/// The user may have missed the end of a transfer, and needs to know whether the data has changed.
+fn nothing_to_cancel(cluster: &Cluster, id: &VolumeId) -> ApiError {
+    let error = ApiError::new(Code::NotFound, format!("no move, restore or import of `{id}` is running"));
+    let last = cluster.transfers.values().rfind(|it| it.has(id));
+    match last.map(|it| (&it.kind, &it.state)) {
+        Some((Kind::Restore { .. } | Kind::Import, stored::TransferState::Done { at, .. })) => error
+            .because(format!("the last one has replaced the data at {at}"))
+            .hint(format!("for a day after that, `mill volume revert {id}` brings the earlier data back")),
+        _ => error.hint("`mill volume list` shows where each volume is"),
+    }
 }
 
 fn none(id: &VolumeId) -> ApiError {

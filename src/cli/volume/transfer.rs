@@ -174,12 +174,20 @@ pub(crate) async fn follow(
                 Err(error) if error.is_transient() => {}
                 Err(error) => return Err(error.into()),
             },
-            () = &mut interrupted => {
-                return Err(CliError::new(Exit::Interrupted, "the operation continues in the background")
-                    .hint(format!("`mill volume list` shows where {id} is; to cancel, run `mill volume cancel {id}`")));
-            }
+            () = &mut interrupted => return Err(detached(id, was_done)),
         }
     }
+}
+
+/// Describes what is left after Ctrl-C. A transfer that is done can't be cancelled, although its services are still starting.
+fn detached(id: &VolumeId, is_done: bool) -> CliError {
+    if is_done {
+        return CliError::new(Exit::Interrupted, format!("stopped waiting for the services of {id}"))
+            .because("the operation is complete, and they are starting")
+            .hint("`mill status` shows their health");
+    }
+    CliError::new(Exit::Interrupted, "the operation continues in the background")
+        .hint(format!("`mill volume list` shows where {id} is; until the operation is complete, `mill volume cancel {id}` cancels it"))
 }
 
 pub(crate) fn failure(transfer: &Transfer) -> CliError {
