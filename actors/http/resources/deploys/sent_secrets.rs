@@ -91,9 +91,12 @@ impl NewSecrets {
         }
 
         let project = self.0.keys().next()?.scope.project()?;
-        (!shared.is_empty()).then(|| Warning::new(WarningCode::SecretShared,
-format!("{project} gets the same {} as production", shared.join(", ")),
-format!("give it its own with `mill env set -p {project} NAME=VALUE`, or `mill env import -p {project} FILE`")))
+        let hint = format!(
+            "give it its own with `mill env set -p {project} NAME=VALUE`, or `mill env import -p {project} FILE`; \
+             a database keeps the password that it was created with, so change that in the database too"
+        );
+        let message = format!("{project} gets the same {} as production", shared.join(", "));
+        (!shared.is_empty()).then(|| Warning::new(WarningCode::SecretShared, message, hint))
     }
 
     /// Makes the facts those of a cluster that has them.
