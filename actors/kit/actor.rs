@@ -37,17 +37,17 @@ pub trait Actor: Sized + Send + 'static {
     /// are well under a megabyte and under a second of work.
     const MAILBOX_MAX: usize = 1024;
 
-    /// Begins a life. Messages sent meanwhile wait.
+    /// Begins a run. Messages sent meanwhile wait.
     fn start(ctx: &ActorContext<Self>, args: Self::Args) -> impl Future<Output = Result<Self, Crash>> + Send;
 
-    /// Handles one message. An error or a panic ends this life.
+    /// Handles one message. An error or a panic ends this run.
     fn handle(
         &mut self,
         ctx: &ActorContext<Self>,
         msg: Self::Msg,
     ) -> impl Future<Output = Result<(), Crash>> + Send;
 
-    /// The last thing of a life that ends in order, after its children have ended. Not called after a crash, nor
+    /// Cleans up during a graceful stop, after the children have ended. Not called after a crash, nor
     /// when the deadline of the stop has passed.
     fn stop(&mut self, _ctx: &ActorContext<Self>) -> impl Future<Output = ()> + Send {
         async {}
@@ -62,32 +62,32 @@ pub trait Actor: Sized + Send + 'static {
 /// This type doesn't implement [`Error`], because then it couldn't be converted from every other error.
 pub struct Crash {
     error: Box<dyn Error + Send + Sync>,
-    from_outside: bool,
+    is_external: bool,
 }
 
 impl Crash {
-    /// A crash for a reason that is no error of anyone's.
+    /// Creates a crash from a text.
     pub fn because(reason: impl Into<String>) -> Self {
-        Self { error: reason.into().into(), from_outside: false }
+        Self { error: reason.into().into(), is_external: false }
     }
 
-    /// A crash that is no fault of the actor's, and that another life of its parent wouldn't mend: a full disk. It is
-    /// tried again for ever, after the pauses of any crash, and never given up.
+    /// Creates a crash with an external cause, such as a full disk, which a restart of the parent wouldn't fix. The actor is
+    /// restarted without limit.
     pub fn external(error: impl Error + Send + Sync + 'static) -> Self {
-        Self { error: error.into(), from_outside: true }
+        Self { error: error.into(), is_external: true }
     }
 
     /// Returns true if the crash doesn't count towards the actor's crash limit.
-    pub(super) fn is_from_outside(&self) -> bool {
-        self.from_outside
+    pub(super) fn is_external(&self) -> bool {
+        self.is_external
     }
 
-    /// A crash by a panic, with what it said.
+    /// Creates a crash from the payload of a panic.
     pub(super) fn panicked(payload: &(dyn Any + Send)) -> Self {
         Self::because(format!("panicked: {}", panic_text(payload)))
     }
 
-    /// The error within.
+    /// Returns the cause.
     pub fn into_error(self) -> Box<dyn Error + Send + Sync> {
         self.error
     }
@@ -95,7 +95,7 @@ impl Crash {
 
 impl<E: Error + Send + Sync + 'static> From<E> for Crash {
     fn from(error: E) -> Self {
-        Self { error: error.into(), from_outside: false }
+        Self { error: error.into(), is_external: false }
     }
 }
 

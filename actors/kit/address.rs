@@ -1,136 +1,27 @@
 //! Defines the addresses of actors, the questions sent to them, and the errors of sending.
 
 use std::fmt;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::marker::PhantomData;
+use std::sync::Arc;
 use std::time::Duration;
 
-use ractor::ActorRef;
-use serde_json::Value;
 use thiserror::Error;
 use tokio::sync::oneshot;
 
 use super::actor::Message;
-use super::run::ActorRun;
+use super::any_actor::AnyMessage;
+use super::mailbox::{MailboxError, Slot, UNBOUNDED};
 use super::tree_node::ActorPath;
-
-/// Content of a mailbox entry.
-pub(super) enum Envelope<M> {
-    Work {
-        msg: M,
-        source: Source,
-    },
-    /// Something of the kit's own.
-    Aside(SystemMessage),
-}
-
-/// Sender of a message.
-pub(super) enum Source {
-    /// A holder of the address.
-    Address,
-    /// A timer or a task. The flag is set when its handle was dropped: then the message isn't handled.
-    Errand { is_cancelled: Arc<AtomicBool> },
-    /// A watch. The flag is set while its message waits: then the watch sends no other.
-    Watch { is_waiting: Arc<AtomicBool> },
-}
-
-impl Source {
-    /// Notes that the message has left the mailbox. Returns false if it must not be handled.
-    pub(super) fn take(self) -> bool {
-        match self {
-            Self::Address => true,
-            Self::Errand { is_cancelled } => !is_cancelled.load(Ordering::Acquire),
-            // A swap, so that the handler sees every change for which no further message is sent.
-            Self::Watch { is_waiting } => is_waiting.swap(false, Ordering::AcqRel),
-        }
-    }
-}
-
-/// Messages that the kit itself puts into a mailbox, besides the actor's own messages.
-pub(super) enum SystemMessage {
-    /// It asks what to show of the state.
-    Observe(oneshot::Sender<Value>),
-    /// It has the room panic.
-    Panic,
-}
-
-/// The mailbox of one life.
-pub(super) struct Mailbox<M> {
-    pub(super) actor: ActorRef<Envelope<M>>,
-    pub(super) life: Arc<ActorRun>,
-}
-
-impl<M> Clone for Mailbox<M> {
-    fn clone(&self) -> Self {
-        Self { actor: self.actor.clone(), life: Arc::clone(&self.life) }
-    }
-}
-
-impl<M: Message> Mailbox<M> {
-    /// Puts a message in, if fewer than `max` wait.
-    pub(super) fn put(&self, msg: M, source: Source, max: usize) -> Result<(), MailboxError> {
-        if self.life.is_closed() {
-            return Err(MailboxError::Gone);
-        }
-        let waiting = self.life.depth.fetch_add(1, Ordering::Relaxed);
-        let refused = match waiting >= max {
-            true => Some(MailboxError::Full { waiting }),
-            false => {
-                let sent = self.actor.send_message(Envelope::Work { msg, source });
-                sent.is_err().then_some(MailboxError::Gone)
-            }
-        };
-        match refused {
-            None => Ok(()),
-            Some(refused) => {
-                self.life.depth.fetch_sub(1, Ordering::Relaxed);
-                Err(refused)
-            }
-        }
-    }
-}
-
-/// Reason why a mailbox accepted no message.
-pub(super) enum MailboxError {
-    Gone,
-    Full { waiting: usize },
-}
-
-/// The place that outlives the lives: where the mailbox of the current one is found.
-pub(super) struct Slot<M> {
-    pub(super) path: ActorPath,
-    max: usize,
-    current: RwLock<Option<Mailbox<M>>>,
-}
-
-impl<M: Message> Slot<M> {
-    pub(super) fn new(path: ActorPath, max: usize) -> Self {
-        Self { path, max, current: RwLock::new(None) }
-    }
-
-    pub(super) fn set(&self, mailbox: Option<Mailbox<M>>) {
-        let old = {
-            let mut current = self.current.write().unwrap_or_else(PoisonError::into_inner);
-            std::mem::replace(&mut *current, mailbox)
-        };
-        drop(old);
-    }
-
-    fn put(&self, msg: M, max: usize) -> Result<(), MailboxError> {
-        // Cloned out: a refused message is dropped here, and its drop may use this very address.
-        let current = self.current.read().unwrap_or_else(PoisonError::into_inner).clone();
-        current.map_or(Err(MailboxError::Gone), |mailbox| mailbox.put(msg, Source::Address, max))
-    }
-}
 
 /// Address for sending to an actor, valid over all its runs.
 pub struct Address<M> {
-    slot: Arc<Slot<M>>,
+    slot: Arc<Slot>,
+    message: PhantomData<fn(M)>,
 }
 
 impl<M> Clone for Address<M> {
     fn clone(&self) -> Self {
-        Self { slot: Arc::clone(&self.slot) }
+        Self { slot: Arc::clone(&self.slot), message: PhantomData }
     }
 }
 
@@ -141,30 +32,30 @@ impl<M> fmt::Debug for Address<M> {
 }
 
 impl<M: Message> Address<M> {
-    pub(super) fn of(slot: Arc<Slot<M>>) -> Self {
-        Self { slot }
+    pub(super) fn new(slot: Arc<Slot>) -> Self {
+        Self { slot, message: PhantomData }
     }
 
     pub fn path(&self) -> &ActorPath {
         &self.slot.path
     }
 
-    /// Sends, however many wait: for replies and notices, whose number is bounded by what was asked.
+    /// Sends a message, even to a full mailbox. Use it for replies and notifications, whose number is bounded.
     ///
-    /// Sent is not handled: the actor may crash on an earlier message, and what waits is dropped with that life.
+    /// The message may never be handled: if the actor crashes on an earlier one, its mailbox is dropped.
     ///
     /// # Errors
-    /// The actor is between two lives, or gone.
+    /// The actor is restarting, or gone.
     pub fn tell(&self, msg: M) -> Result<(), ActorUnavailable> {
-        self.slot.put(msg, usize::MAX).map_err(|_| self.unreachable())
+        self.slot.put(AnyMessage::new(msg), UNBOUNDED).map_err(|_| self.unreachable())
     }
 
-    /// Sends, unless as many wait as the room admits: for work that comes in from outside.
+    /// Sends a message, unless the mailbox is full. Use it for work that comes from outside.
     ///
     /// # Errors
-    /// The actor is between two lives, or gone; its mailbox is full.
+    /// The actor is restarting, or gone; its mailbox is full.
     pub fn try_tell(&self, msg: M) -> Result<(), TryTellError> {
-        self.slot.put(msg, self.slot.max).map_err(|refused| match refused {
+        self.slot.put(AnyMessage::new(msg), self.slot.capacity).map_err(|refused| match refused {
             MailboxError::Gone => TryTellError::Unreachable(self.unreachable()),
             MailboxError::Full { waiting } => TryTellError::Full { path: self.slot.path.clone(), waiting },
         })
@@ -225,7 +116,7 @@ impl<R> Reply<R> {
     }
 }
 
-/// The actor is between two lives, or gone.
+/// The actor is restarting, or gone.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("actor `{path}` is restarting or gone")]
 pub struct ActorUnavailable {
@@ -235,10 +126,10 @@ pub struct ActorUnavailable {
 /// Reason why an offered message was refused.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum TryTellError {
-    /// As many messages wait as the room admits.
+    /// The mailbox is full.
     #[error("actor `{path}` is busy: {waiting} messages wait")]
     Full { path: ActorPath, waiting: usize },
-    /// The actor is between two lives, or gone.
+    /// The actor is restarting, or gone.
     #[error(transparent)]
     Unreachable(#[from] ActorUnavailable),
 }
@@ -246,10 +137,10 @@ pub enum TryTellError {
 /// Reason why a question has no answer.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum AskError {
-    /// The actor is between two lives, or gone: it doesn't know of the question.
+    /// The actor is restarting, or gone: it doesn't know of the question.
     #[error(transparent)]
     Unreachable(#[from] ActorUnavailable),
-    /// As many messages wait as the room admits: it doesn't know of the question.
+    /// The mailbox is full: it doesn't know of the question.
     #[error("actor `{path}` is busy: {waiting} messages wait")]
     Full { path: ActorPath, waiting: usize },
     /// No answer in time; it may still act upon the question.

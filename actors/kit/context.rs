@@ -1,5 +1,6 @@
-//! The hand that a running actor has on itself.
+//! Gives a running actor its timers, tasks and children.
 
+use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,77 +10,74 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::actor::Actor;
-use super::address::{Address, Mailbox, Slot};
+use super::address::Address;
+use super::any_actor::{ActorFactory, AnyMessage};
 use super::introspect::Introspect;
+use super::mailbox::{Mailbox, Slot};
 use super::run::ActorRun;
 use super::supervisor::{self, Restart};
 use super::tasks::{self, TaskHandle, TaskPanicked, TimerHandle};
 use super::tree_node::{ActorPath, SupervisorCommand};
 
-/// A running actor's hand on itself, for one life.
+/// The context of one run of an actor.
 pub struct ActorContext<A: Actor> {
-    mailbox: Mailbox<A::Msg>,
-    slot: Arc<Slot<A::Msg>>,
+    mailbox: Mailbox,
+    slot: Arc<Slot>,
+    actor: PhantomData<fn(A)>,
 }
 
 /// Reason why a child wasn't started.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum ChildError {
-    /// The name is taken. The child that has it goes on.
+    /// Another child has this name, and keeps running.
     #[error("actor `{path}` exists already")]
-    Duplicate {
-        /// The child that would have been.
-        path: ActorPath,
-    },
+    Duplicate { path: ActorPath },
     /// The parent is about to end.
     #[error("actor `{path}` can't be started: its parent is stopping")]
-    Stopping {
-        /// The child that would have been.
-        path: ActorPath,
-    },
+    Stopping { path: ActorPath },
 }
 
 impl<A: Actor> ActorContext<A> {
-    pub(super) fn new(mailbox: Mailbox<A::Msg>, slot: Arc<Slot<A::Msg>>) -> Self {
-        Self { mailbox, slot }
+    pub(super) fn new(mailbox: Mailbox, slot: Arc<Slot>) -> Self {
+        Self { mailbox, slot, actor: PhantomData }
     }
 
-    pub(super) fn life(&self) -> &Arc<ActorRun> {
-        &self.mailbox.life
+    fn run(&self) -> &Arc<ActorRun> {
+        &self.mailbox.run
     }
 
     /// Returns the address of this actor, valid in this run and the next ones.
     pub fn address(&self) -> Address<A::Msg> {
-        Address::of(Arc::clone(&self.slot))
+        Address::new(Arc::clone(&self.slot))
     }
 
     /// Path of this actor in its tree.
     pub fn path(&self) -> &ActorPath {
-        &self.life().node.path
+        &self.run().node.path
     }
 
     /// The durations of this tree.
     pub fn timings(&self) -> &Arc<Timings> {
-        &self.life().world.timings
+        &self.run().tree.timings
     }
 
     /// A view of this actor and all under it.
     pub fn introspect(&self) -> Introspect {
-        Introspect::new(Arc::clone(&self.life().node), Arc::clone(self.timings()))
+        Introspect::new(Arc::clone(&self.run().node), Arc::clone(self.timings()))
     }
 
     /// Shows a failure that the actor survives as its last error in `mill actors`.
     pub fn record_error(&self, text: String) {
-        self.life().node.stats.failed(text);
+        self.run().node.stats.failed(text);
     }
 
-    /// Tells itself `msg` after `delay`, unless the timer is dropped or this life ends before.
+    /// Sends `msg` to this actor after `delay`, unless the handle is dropped or the run ends before.
     pub fn send_after(&self, delay: Duration, msg: A::Msg) -> TimerHandle {
-        tasks::after(&self.mailbox, delay, msg)
+        tasks::timer(&self.mailbox, delay, AnyMessage::new(msg))
     }
 
-    /// Runs `future` beside the mailbox and tells itself what `done` makes of the result, unless the task is
-    /// dropped or this life ends before: then it is aborted at its next await.
+    /// Runs `future` in a task, and sends the message that `done` creates from its result. If the handle is dropped or the
+    /// run ends, the task is aborted at its next await.
     pub fn spawn_task<F>(
         &self,
         name: &'static str,
@@ -90,16 +88,16 @@ impl<A: Actor> ActorContext<A> {
         F: Future + Send + 'static,
         F::Output: Send,
     {
-        tasks::task(&self.mailbox, name, future, done)
+        tasks::task(&self.mailbox, name, Box::pin(future), Box::new(|result| AnyMessage::new(done(result))))
     }
 
-    /// Sends `msg` to this actor after each change of the watched value, until this life ends. At most one such
+    /// Sends `msg` to this actor after each change of the watched value, until this run ends. At most one such
     /// message waits at a time. An actor that reads the value after this call and at each message misses no change.
     pub fn watch<T: Send + Sync + 'static>(&self, watched: watch::Receiver<T>, msg: fn() -> A::Msg) {
-        tasks::watch(&self.mailbox, watched, msg);
+        tasks::watch(&self.mailbox, watched, Box::new(move || AnyMessage::new(msg())));
     }
 
-    /// Starts an actor under this one. It can be told things at once; they wait until it is up.
+    /// Starts a child actor. Its address accepts messages at once, and they wait until the child has started.
     ///
     /// If a child of this name was dropped and hasn't ended yet, the new one starts when it has, and is
     /// unreachable until then.
@@ -112,27 +110,30 @@ impl<A: Actor> ActorContext<A> {
         args: B::Args,
         restart: Restart,
     ) -> Result<Address<B::Msg>, ChildError> {
-        supervisor::start_child::<B>(self.life(), name.into(), args, restart)
+        let name = name.into();
+        let slot = Slot::new::<B>(self.path().join(&name));
+        supervisor::start_child(self.run(), name, slot, ActorFactory::new::<B>(args), restart)
+            .map(Address::new)
     }
 
     /// Returns true if there is a child of this name that hasn't been dropped.
     pub fn has_child(&self, name: &str) -> bool {
-        self.life().node.family().living.contains_key(name)
+        self.run().node.children().active.contains_key(name)
     }
 
-    /// Ends a child in order and for good; its name is free at once. Nothing happens if there is none.
+    /// Stops a child gracefully, if it exists. Its name is free at once.
     pub fn stop_child(&self, name: &str) {
-        let mut family = self.life().node.family();
-        let Some(child) = family.living.remove(name) else { return };
-        family.forget(name);
-        family.leaving.push(Arc::clone(&child));
-        drop(family);
-        child.order(SupervisorCommand::Stop { deadline: Instant::now() + self.timings().shutdown_deadline });
+        let mut children = self.run().node.children();
+        let Some(child) = children.active.remove(name) else { return };
+        children.forget(name);
+        children.stopping.push(Arc::clone(&child));
+        drop(children);
+        child.send(SupervisorCommand::Stop { deadline: Instant::now() + self.timings().shutdown_deadline });
     }
 
-    /// Ends this actor in order, children first. Messages that wait are dropped, new ones refused.
+    /// Stops this actor gracefully, children first. Messages that wait are dropped, new ones refused.
     pub fn stop(&self) {
-        self.life().close();
-        self.life().leave.cancel();
+        self.run().close();
+        self.run().stop_requested.cancel();
     }
 }

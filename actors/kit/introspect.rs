@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use super::stats::{Busy, LastError, LifecycleState};
 use super::tree_node::{ActorNode, ActorPath, SupervisorCommand};
 
-/// A view of one tree, for as long as it lives and after.
+/// A view of one tree, for as long as it runs and after.
 #[derive(Clone)]
 pub struct Introspect {
     root: Arc<ActorNode>,
@@ -29,12 +29,12 @@ pub struct Introspect {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ActorInfo {
     pub path: ActorPath,
-    /// Its room's name.
+    /// The name of its type.
     pub kind: String,
     pub status: LifecycleState,
     /// Messages that wait.
     pub mailbox_depth: u64,
-    /// Messages handled, over all lives.
+    /// Messages handled, over all runs.
     pub handled: u64,
     /// The same by name.
     pub messages: BTreeMap<String, u64>,
@@ -46,7 +46,7 @@ pub struct ActorInfo {
     pub p99_us: u64,
     /// Tasks and timers under way.
     pub tasks: u64,
-    /// Lives after the first.
+    /// Runs after the first.
     pub restarts: u64,
     /// Error that ended the last run.
     pub last_error: Option<LastError>,
@@ -84,11 +84,11 @@ impl Introspect {
     pub async fn tree(&self) -> ActorInfo {
         let asked = PendingObservation::of(&self.root);
         let deadline = Instant::now() + self.timings.observe_deadline;
-        Box::pin(asked.told(deadline)).await
+        Box::pin(asked.into_info(deadline)).await
     }
 
-    /// Those of these actors that run and don't take a turn by the deadline: a sign of life that no counter gives. One
-    /// that isn't there, or is between two lives, is its supervisor's affair.
+    /// Returns the running actors among `paths` that don't respond by the deadline. A missing or restarting actor isn't listed,
+    /// because its supervisor handles it.
     pub async fn silent(&self, paths: &[&str], deadline: Duration) -> Vec<ActorPath> {
         let by = Instant::now() + deadline;
         let again = self.timings.observe_deadline;
@@ -101,7 +101,7 @@ impl Introspect {
     }
 
     /// Kills an actor and has its supervisor start it again at once, children and all; no crash counts for it.
-    /// Returns when its next life has begun.
+    /// Returns when its next run has begun.
     ///
     /// # Errors
     /// There is no such actor, or it is stopping.
@@ -111,7 +111,7 @@ impl Introspect {
         };
         let (asked, done) = oneshot::channel();
         let stopping = RestartError::Stopping { path: path.to_owned() };
-        if node.stats.status() == LifecycleState::Stopping || !node.order(SupervisorCommand::Restart(asked)) {
+        if node.stats.status() == LifecycleState::Stopping || !node.send(SupervisorCommand::Restart(asked)) {
             return Err(stopping);
         }
         done.await.map_err(|_| stopping)
@@ -121,12 +121,12 @@ impl Introspect {
     /// supervisor sees a panic like any other.
     ///
     /// # Errors
-    /// There is no such actor, or it is between two lives or about to end.
+    /// There is no such actor, or it is restarting or about to end.
     pub fn panic(&self, path: &str) -> Result<(), RestartError> {
         let Some(node) = find(&self.root, path) else {
             return Err(RestartError::NoSuchActor { path: path.to_owned() });
         };
-        match node.current().is_some_and(|life| life.panic()) {
+        match node.current().is_some_and(|run| run.panic()) {
             true => Ok(()),
             false => Err(RestartError::Stopping { path: path.to_owned() }),
         }
@@ -137,7 +137,7 @@ fn find(node: &Arc<ActorNode>, path: &str) -> Option<Arc<ActorNode>> {
     if node.path.as_str() == path {
         return Some(Arc::clone(node));
     }
-    let children: Vec<Arc<ActorNode>> = node.family().living.values().cloned().collect();
+    let children: Vec<Arc<ActorNode>> = node.children().active.values().cloned().collect();
     children.iter().find_map(|child| find(child, path))
 }
 
@@ -145,7 +145,7 @@ fn find(node: &Arc<ActorNode>, path: &str) -> Option<Arc<ActorNode>> {
 /// tries again, because that request ends soon.
 async fn turn(node: &ActorNode, again: Duration) {
     loop {
-        if let Some(answer) = node.current().and_then(|life| life.observe())
+        if let Some(answer) = node.current().and_then(|run| run.observe())
             && answer.await.is_ok()
         {
             return;
@@ -164,27 +164,27 @@ struct PendingObservation {
 impl PendingObservation {
     /// Asks all of them before waiting for any.
     fn of(node: &Arc<ActorNode>) -> Self {
-        let children = node.family().everyone();
+        let children = node.children().all();
         let runs = matches!(node.stats.status(), LifecycleState::Running | LifecycleState::Stopping);
         Self {
-            answer: node.current().filter(|_| runs).and_then(|life| life.observe()),
+            answer: node.current().filter(|_| runs).and_then(|run| run.observe()),
             children: children.iter().map(Self::of).collect(),
             node: Arc::clone(node),
         }
     }
 
-    async fn told(self, deadline: Instant) -> ActorInfo {
+    async fn into_info(self, deadline: Instant) -> ActorInfo {
         let answer = match self.answer {
             Some(answer) => tokio::time::timeout_at(deadline, answer).await.ok().and_then(Result::ok),
             None => None,
         };
         let mut children = Vec::with_capacity(self.children.len());
         for child in self.children {
-            children.push(Box::pin(child.told(deadline)).await);
+            children.push(Box::pin(child.into_info(deadline)).await);
         }
-        let life = self.node.current();
-        let depth = life.as_ref().map_or(0, |life| life.depth.load(Ordering::Relaxed));
-        let tasks = life.as_ref().map_or(0, |life| life.tasks.len());
+        let run = self.node.current();
+        let depth = run.as_ref().map_or(0, |run| run.depth.load(Ordering::Relaxed));
+        let tasks = run.as_ref().map_or(0, |run| run.tasks.len());
         let counted = self.node.stats.read();
         let observed = answer.unwrap_or_else(|| match (&counted.busy, counted.status) {
             (Some(Busy { message, for_ms }), _) => {

@@ -7,6 +7,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use mill_drivers::error_chain;
 use serde_json::{Value, json};
 use tracing::{info, warn};
@@ -67,17 +68,38 @@ impl<A: Actor> ActorContext<A> {
         name: &str,
         create: impl Fn() -> J + Send + Sync + 'static,
     ) -> Result<(), ChildError> {
-        self.spawn_child::<JobActor<J>>(name, Arc::new(create), Restart::Forever).map(drop)
+        self.spawn_child::<JobActor>(name, Arc::new(move || Box::new(create())), Restart::Forever).map(drop)
     }
 }
 
-enum Msg<J: Job> {
-    Due(Result<(J, J::Work), TaskPanicked>),
-    Finished(Result<(J, JobResult), TaskPanicked>),
-    Retry(J),
+/// A job of any type, so that [`JobActor`] is compiled once.
+trait AnyJob: Send {
+    /// Waits until a run is due, and returns that run.
+    fn wait(self: Box<Self>) -> BoxFuture<'static, JobRun>;
 }
 
-impl<J: Job> Message for Msg<J> {
+/// A run that is due and hasn't begun. It gives the job back with its result.
+struct JobRun(BoxFuture<'static, (Box<dyn AnyJob>, JobResult)>);
+
+impl<J: Job> AnyJob for J {
+    fn wait(mut self: Box<Self>) -> BoxFuture<'static, JobRun> {
+        Box::pin(async move {
+            let work = self.next().await;
+            JobRun(Box::pin(async move {
+                let result = self.run(work).await;
+                (self as Box<dyn AnyJob>, result)
+            }))
+        })
+    }
+}
+
+enum Msg {
+    Due(Result<JobRun, TaskPanicked>),
+    Finished(Result<(Box<dyn AnyJob>, JobResult), TaskPanicked>),
+    Retry(Box<dyn AnyJob>),
+}
+
+impl Message for Msg {
     fn name(&self) -> &'static str {
         match self {
             Self::Due(_) => "due",
@@ -87,12 +109,11 @@ impl<J: Job> Message for Msg<J> {
     }
 }
 
-struct JobActor<J> {
+struct JobActor {
     phase: Phase,
     runs: u64,
     failures_in_row: usize,
     last: Option<JobResult>,
-    job: std::marker::PhantomData<J>,
 }
 
 /// Each phase holds the task or the timer that has the job.
@@ -102,30 +123,17 @@ enum Phase {
     BackingOff { _timer: TimerHandle },
 }
 
-impl<J: Job> Actor for JobActor<J> {
-    type Msg = Msg<J>;
-    type Args = Arc<dyn Fn() -> J + Send + Sync>;
+impl Actor for JobActor {
+    type Msg = Msg;
+    type Args = Arc<dyn Fn() -> Box<dyn AnyJob> + Send + Sync>;
 
     async fn start(ctx: &ActorContext<Self>, create: Self::Args) -> Result<Self, Crash> {
-        Ok(Self {
-            phase: wait(ctx, create()),
-            runs: 0,
-            failures_in_row: 0,
-            last: None,
-            job: std::marker::PhantomData,
-        })
+        Ok(Self { phase: wait(ctx, create()), runs: 0, failures_in_row: 0, last: None })
     }
 
-    async fn handle(&mut self, ctx: &ActorContext<Self>, msg: Msg<J>) -> Result<(), Crash> {
+    async fn handle(&mut self, ctx: &ActorContext<Self>, msg: Msg) -> Result<(), Crash> {
         self.phase = match msg {
-            Msg::Due(due) => {
-                let (mut job, work) = due?;
-                let run = async move {
-                    let result = job.run(work).await;
-                    (job, result)
-                };
-                Phase::Running { _task: ctx.spawn_task("run", run, Msg::Finished) }
-            }
+            Msg::Due(run) => Phase::Running { _task: ctx.spawn_task("run", run?.0, Msg::Finished) },
             Msg::Finished(finished) => {
                 let (job, result) = finished?;
                 match self.record(ctx, result) {
@@ -156,7 +164,7 @@ impl<J: Job> Actor for JobActor<J> {
     }
 }
 
-impl<J: Job> JobActor<J> {
+impl JobActor {
     /// Returns the pause before the next run, if this one has failed.
     fn record(&mut self, ctx: &ActorContext<Self>, result: JobResult) -> Option<Duration> {
         self.runs += 1;
@@ -179,12 +187,8 @@ impl<J: Job> JobActor<J> {
     }
 }
 
-fn wait<J: Job>(ctx: &ActorContext<JobActor<J>>, mut job: J) -> Phase {
-    let next = async move {
-        let work = job.next().await;
-        (job, work)
-    };
-    Phase::Waiting { _task: ctx.spawn_task("wait", next, Msg::Due) }
+fn wait(ctx: &ActorContext<JobActor>, job: Box<dyn AnyJob>) -> Phase {
+    Phase::Waiting { _task: ctx.spawn_task("wait", job.wait(), Msg::Due) }
 }
 
 #[cfg(test)]
@@ -218,15 +222,15 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn failed_job_backs_off_and_shows_its_last_result_and_error() {
         let (runs, mut times) = mpsc::unbounded_channel();
-        let script = move || {
+        let script = move || -> Box<dyn AnyJob> {
             let failure = || JobError::new("the store is away");
             let slow = failure().retry_after(Duration::from_secs(60));
             let saved = || Ok("saved".to_owned());
             let results = [Err(failure()), Err(failure()), Err(slow), saved(), Err(failure()), saved()];
-            ScriptedJob(results.into_iter().rev().collect(), runs.clone())
+            Box::new(ScriptedJob(results.into_iter().rev().collect(), runs.clone()))
         };
         let timings = Arc::new(Timings::default());
-        let tree = ActorTree::start::<JobActor<ScriptedJob>>("job", Arc::new(script), timings).await.unwrap();
+        let tree = ActorTree::start::<JobActor>("job", Arc::new(script), timings).await.unwrap();
         let mut previous = times.recv().await.unwrap();
         for expected in [1, 2, 60, 0, 1] {
             let now = times.recv().await.unwrap();

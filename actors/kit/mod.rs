@@ -1,11 +1,10 @@
 //! Provides the base of every actor in Mill: supervision, timers, questions with a deadline, and the view of an actor
 //! tree for `mill actors`, the console, the metrics and the tests.
 //!
-//! # Words
+//! # Terms
 //!
-//! An *actor* is defined by its behaviour ([`Actor`]). It has *runs* (lives): each begins with `start` and ends with
-//! a crash, a stop, or by hand. Its *supervisor* (keeper) is a task that watches one actor over all its runs and
-//! starts the next one. Its [`Address`] is valid for all of them.
+//! An *actor* implements [`Actor`]. Each of its *runs* begins with `start`, and ends with a crash, a stop or a manual
+//! restart. Its *supervisor* is a task that starts the next run. Its [`Address`] is valid for all runs.
 //!
 //! # Why
 //!
@@ -20,7 +19,7 @@
 //!   [`Address::ask`] refuse a full mailbox. [`Address::tell`] is for messages that must not be lost.
 //! - **Handles go stale.** An [`Address`] doesn't, neither when its actor restarts nor when the actor's parent does.
 //!
-//! # When a life ends
+//! # When a run ends
 //!
 //! A crash (an error, or a panic, of `start` or `handle`) kills the actor's children and tasks, and drops its state
 //! and the waiting messages. The actor starts again after `Timings::actor_delay`, which grows with each crash in a row.
@@ -29,9 +28,11 @@
 
 mod actor;
 mod address;
+mod any_actor;
 mod context;
 mod introspect;
 mod job;
+mod mailbox;
 #[cfg(test)]
 pub(crate) mod probe;
 mod ractor_adapter;

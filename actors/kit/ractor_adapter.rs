@@ -1,6 +1,10 @@
-//! A room's behaviour as ractor wants it: counts, catches panics, refuses what was taken back.
+//! Runs every actor of Mill as the same ractor actor, which counts messages, catches panics and skips cancelled messages.
+//!
+//! # Why
+//!
+//! ractor's runtime and the tokio tasks below it are generic. With one adapter for each actor type, the binary would contain
+//! them about 60 times. So the adapter sees an actor only through [`AnyActor`].
 
-use std::marker::PhantomData;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -9,144 +13,118 @@ use futures::FutureExt as _;
 use ractor::{ActorProcessingErr, ActorRef};
 use tracing::{Instrument as _, Span, info_span};
 
-use super::actor::{Actor, Crash, Message as _};
-use super::address::{Envelope, Mailbox, Slot, SystemMessage};
-use super::context::ActorContext;
+use super::actor::Crash;
+use super::any_actor::{ActorFactory, AnyActor};
+use super::mailbox::{Envelope, Mailbox, Slot};
 use super::run::{ActorRun, RunEnd};
 use super::stats::LifecycleState;
 
 /// Text of a panic that was requested through [`super::Introspect::panic`].
-const ORDERED: &str = "ordered to";
+const REQUESTED_PANIC: &str = "ordered to";
 
-/// The ractor actor around a room.
-pub(super) struct RactorAdapter<A>(PhantomData<fn() -> A>);
-
-impl<A> RactorAdapter<A> {
-    pub(super) fn new() -> Self {
-        Self(PhantomData)
-    }
-}
+pub(super) struct RactorAdapter;
 
 /// Arguments with which a run of an actor begins.
-pub(super) struct AdapterArgs<A: Actor> {
-    pub(super) slot: Arc<Slot<A::Msg>>,
-    pub(super) life: Arc<ActorRun>,
-    pub(super) args: A::Args,
+pub(super) struct AdapterArgs {
+    pub(super) slot: Arc<Slot>,
+    pub(super) run: Arc<ActorRun>,
+    pub(super) factory: ActorFactory,
 }
 
 /// State that ractor holds for the kit.
-pub(super) struct Inside<A: Actor> {
-    ctx: ActorContext<A>,
-    actor: A,
+pub(super) struct AdapterState {
+    run: Arc<ActorRun>,
+    actor: Box<dyn AnyActor>,
     span: Span,
 }
 
-impl<A: Actor> ractor::Actor for RactorAdapter<A> {
-    type Msg = Envelope<A::Msg>;
-    /// Empty once the run has ended in order. So a remaining reference to the ractor actor doesn't delay the end of
-    /// the run.
-    type State = Option<Inside<A>>;
-    type Arguments = AdapterArgs<A>;
+impl ractor::Actor for RactorAdapter {
+    type Msg = Envelope;
+    /// Empty after a graceful stop, so that a remaining reference to the ractor actor doesn't delay the end of the run.
+    type State = Option<AdapterState>;
+    type Arguments = AdapterArgs;
 
     async fn pre_start(
         &self,
-        myself: ActorRef<Self::Msg>,
-        birth: AdapterArgs<A>,
+        myself: ActorRef<Envelope>,
+        args: AdapterArgs,
     ) -> Result<Self::State, ActorProcessingErr> {
-        let AdapterArgs { slot, life, args } = birth;
-        let mailbox = Mailbox { actor: myself, life: Arc::clone(&life) };
-        embody(&mailbox);
+        let AdapterArgs { slot, run, factory } = args;
+        let mailbox = Mailbox::attach(myself, Arc::clone(&run));
         slot.set(Some(mailbox.clone()));
-        let ctx = ActorContext::new(mailbox, slot);
-        let span = info_span!(parent: &life.world.span, "actor", path = %life.node.path);
-        life.node.stats.begin("start");
-        let started = caught(A::start(&ctx, args)).instrument(span.clone()).await;
-        life.node.stats.idle();
-        match started {
-            Ok(actor) => {
-                life.node.stats.set_status(LifecycleState::Running);
-                life.up.cancel();
-                Ok(Some(Inside { ctx, actor, span }))
-            }
-            Err(crash) => Err(ended_by(&life, crash)),
-        }
+
+        let span = info_span!(parent: &run.tree.span, "actor", path = %run.node.path);
+        run.node.stats.begin("start");
+        let started = catch_panic(factory.start(mailbox, slot)).instrument(span.clone()).await;
+        run.node.stats.idle();
+
+        let actor = started.map_err(|crash| record_crash(&run, crash))?;
+        run.node.stats.set_status(LifecycleState::Running);
+        run.started.cancel();
+        Ok(Some(AdapterState { run, actor, span }))
     }
 
     async fn handle(
         &self,
-        _myself: ActorRef<Self::Msg>,
-        envelope: Self::Msg,
-        inside: &mut Self::State,
+        _myself: ActorRef<Envelope>,
+        envelope: Envelope,
+        state: &mut Self::State,
     ) -> Result<(), ActorProcessingErr> {
-        let Some(inside) = inside else { return Ok(()) };
-        let life = Arc::clone(inside.ctx.life());
+        let Some(AdapterState { run, actor, span }) = state else { return Ok(()) };
         match envelope {
-            Envelope::Aside(SystemMessage::Panic) => {
-                life.node.stats.begin("panic");
-                #[expect(clippy::panic, reason = "it is what was ordered")]
-                let panicked = caught::<()>(async { panic!("{ORDERED}") });
-                panicked.instrument(inside.span.clone()).await.map_err(|crash| ended_by(&life, crash))
+            Envelope::Panic => {
+                run.node.stats.begin("panic");
+                #[expect(clippy::panic, reason = "the panic was requested")]
+                let panicked = catch_panic::<()>(async { panic!("{REQUESTED_PANIC}") });
+                panicked.instrument(span.clone()).await.map_err(|crash| record_crash(run, crash))
             }
-            Envelope::Aside(SystemMessage::Observe(reply)) => {
-                life.observing.store(false, Ordering::Release);
-                let observed = std::panic::catch_unwind(AssertUnwindSafe(|| inside.actor.observe()));
+            Envelope::Observe(reply) => {
+                run.observing.store(false, Ordering::Release);
+                let observed = std::panic::catch_unwind(AssertUnwindSafe(|| actor.observe()));
                 let _ = reply.send(observed.unwrap_or_else(|_| "its observe panicked".into()));
                 Ok(())
             }
-            Envelope::Work { msg, source } => {
-                life.depth.fetch_sub(1, Ordering::Relaxed);
-                if !source.take() || life.is_closed() {
+            Envelope::Message { msg, source } => {
+                run.depth.fetch_sub(1, Ordering::Relaxed);
+                if !source.take() || run.is_closed() {
                     return Ok(());
                 }
-                life.node.stats.begin(msg.name());
-                let handled = caught(inside.actor.handle(&inside.ctx, msg));
-                let handled = handled.instrument(inside.span.clone()).await;
-                life.node.stats.handled();
-                handled.map_err(|crash| ended_by(&life, crash))
+                run.node.stats.begin(msg.name());
+                let handled = catch_panic(actor.handle(msg)).instrument(span.clone()).await;
+                run.node.stats.handled();
+                handled.map_err(|crash| record_crash(run, crash))
             }
         }
     }
 
     async fn post_stop(
         &self,
-        _myself: ActorRef<Self::Msg>,
-        inside: &mut Self::State,
+        _myself: ActorRef<Envelope>,
+        state: &mut Self::State,
     ) -> Result<(), ActorProcessingErr> {
-        let Some(Inside { ctx, mut actor, span }) = inside.take() else { return Ok(()) };
-        let life = Arc::clone(ctx.life());
-        life.close();
-        life.node.stats.begin("stop");
-        let stopped = async {
-            actor.stop(&ctx).await;
-            Ok(())
-        };
-        let stopped = caught(stopped).instrument(span).await;
-        life.node.stats.idle();
-        match stopped {
-            Ok(()) => life.note(RunEnd::Stopped),
-            Err(crash) => return Err(ended_by(&life, crash)),
-        }
+        let Some(AdapterState { run, mut actor, span }) = state.take() else { return Ok(()) };
+        run.close();
+
+        run.node.stats.begin("stop");
+        let stopped = catch_panic(actor.stop().map(Ok)).instrument(span).await;
+        run.node.stats.idle();
+
+        stopped.map_err(|crash| record_crash(&run, crash))?;
+        run.record_end(RunEnd::Stopped);
         Ok(())
     }
 }
 
-/// Ties a life to its actor. Both the maker and the actor itself do, since either may be first.
-pub(super) fn embody<M: super::actor::Message>(mailbox: &Mailbox<M>) {
-    let asked = mailbox.actor.clone();
-    let prompter = Box::new(move |aside| asked.send_message(Envelope::Aside(aside)).is_ok());
-    mailbox.life.attach(mailbox.actor.get_cell(), prompter);
-}
-
-/// Runs a room's code: a panic is a crash with what it said.
-async fn caught<T>(code: impl Future<Output = Result<T, Crash>> + Send) -> Result<T, Crash> {
+/// Runs an actor's code, and converts a panic into a crash.
+async fn catch_panic<T>(code: impl Future<Output = Result<T, Crash>> + Send) -> Result<T, Crash> {
     let done = AssertUnwindSafe(code).catch_unwind().await;
     done.unwrap_or_else(|panic| Err(Crash::panicked(&*panic)))
 }
 
-/// Notes how the life ended; ractor hears no more than that it did.
-fn ended_by(life: &ActorRun, crash: Crash) -> ActorProcessingErr {
-    life.node.stats.crashed(&crash);
-    let told = crash.to_string().into();
-    life.note(RunEnd::Crashed(crash));
-    told
+/// Records the crash for the supervisor. ractor gets only its text.
+fn record_crash(run: &ActorRun, crash: Crash) -> ActorProcessingErr {
+    run.node.stats.crashed(&crash);
+    let text = crash.to_string().into();
+    run.record_end(RunEnd::Crashed(crash));
+    text
 }

@@ -1,10 +1,10 @@
-//! One life of an actor, from a start to its end: what has to be gone before the next.
+//! Holds the state of one run of an actor, from its start to its end.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use mill_model::Timings;
-use ractor::ActorCell;
+use ractor::ActorRef;
 use serde_json::Value;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
@@ -12,7 +12,7 @@ use tokio_util::task::TaskTracker;
 use tracing::Span;
 
 use super::actor::Crash;
-use super::address::SystemMessage;
+use super::mailbox::Envelope;
 use super::tree_node::ActorNode;
 
 /// Data that a whole actor tree shares.
@@ -23,61 +23,54 @@ pub(super) struct TreeContext {
 }
 
 pub(super) enum RunEnd {
-    /// In order, by itself or told.
+    /// The actor has stopped gracefully, by itself or on request.
     Stopped,
     /// By an error or panic, or because a child gave up.
     Crashed(Crash),
-    /// Restarted by a person.
-    ByHand,
+    /// An operator has restarted the actor.
+    ManualRestart,
 }
-
-/// Puts the kit's own words into the mailbox; says whether they went in.
-type Prompter = Box<dyn Fn(SystemMessage) -> bool + Send + Sync>;
 
 pub(super) struct ActorRun {
     pub(super) node: Arc<ActorNode>,
-    pub(super) world: Arc<TreeContext>,
+    pub(super) tree: Arc<TreeContext>,
     /// Messages sent and not yet handled.
     pub(super) depth: AtomicUsize,
     /// Fired when `start` has succeeded.
-    pub(super) up: CancellationToken,
-    /// Fired when the life is over: ends children, tasks and timers.
-    pub(super) over: CancellationToken,
-    /// Fired when the actor wants to end.
-    pub(super) leave: CancellationToken,
+    pub(super) started: CancellationToken,
+    /// Fired when the run has ended. It ends children, tasks and timers.
+    pub(super) ended: CancellationToken,
+    /// Fired when the actor wants to stop.
+    pub(super) stop_requested: CancellationToken,
     /// Tasks and timers.
     pub(super) tasks: TaskTracker,
     /// True while a question about the state is in the mailbox. So a stuck actor gets one question, not one per
     /// request.
-    pub(super) observing: Arc<AtomicBool>,
+    pub(super) observing: AtomicBool,
     closed: AtomicBool,
     end: Mutex<Option<RunEnd>>,
-    cell: OnceLock<ActorCell>,
-    prompter: OnceLock<Prompter>,
+    actor: OnceLock<ActorRef<Envelope>>,
 }
 
 impl ActorRun {
-    pub(super) fn new(node: Arc<ActorNode>, world: Arc<TreeContext>) -> Self {
+    pub(super) fn new(node: Arc<ActorNode>, tree: Arc<TreeContext>) -> Self {
         Self {
             node,
-            world,
+            tree,
             depth: AtomicUsize::new(0),
-            up: CancellationToken::new(),
-            over: CancellationToken::new(),
-            leave: CancellationToken::new(),
+            started: CancellationToken::new(),
+            ended: CancellationToken::new(),
+            stop_requested: CancellationToken::new(),
             tasks: TaskTracker::new(),
-            observing: Arc::new(AtomicBool::new(false)),
+            observing: AtomicBool::new(false),
             closed: AtomicBool::new(false),
             end: Mutex::new(None),
-            cell: OnceLock::new(),
-            prompter: OnceLock::new(),
+            actor: OnceLock::new(),
         }
     }
 
-    /// Ties this to its actor. Called where the actor is made and again by the actor itself, whichever is first.
-    pub(super) fn attach(&self, cell: ActorCell, prompter: Prompter) {
-        let _ = self.cell.set(cell);
-        let _ = self.prompter.set(prompter);
+    pub(super) fn set_actor(&self, actor: ActorRef<Envelope>) {
+        let _ = self.actor.set(actor);
     }
 
     /// Takes no more messages, and handles none that wait.
@@ -89,48 +82,48 @@ impl ActorRun {
         self.closed.load(Ordering::Acquire)
     }
 
-    /// Notes how it ended; the first word counts.
-    pub(super) fn note(&self, end: RunEnd) {
-        let mut noted = self.end.lock().unwrap_or_else(PoisonError::into_inner);
-        noted.get_or_insert(end);
+    /// Records how the run has ended. Only the first call counts.
+    pub(super) fn record_end(&self, end: RunEnd) {
+        let mut recorded = self.end.lock().unwrap_or_else(PoisonError::into_inner);
+        recorded.get_or_insert(end);
     }
 
     pub(super) fn take_end(&self) -> Option<RunEnd> {
         self.end.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
-    /// Crashes it from outside: at its next await, without its cooperation.
+    /// Crashes the actor at its next await.
     pub(super) fn fail(&self, crash: Crash) {
         self.node.stats.crashed(&crash);
-        self.note(RunEnd::Crashed(crash));
+        self.record_end(RunEnd::Crashed(crash));
         self.kill();
     }
 
     pub(super) fn kill(&self) {
-        if let Some(cell) = self.cell.get() {
-            cell.kill();
+        if let Some(actor) = self.actor.get() {
+            actor.kill();
         }
     }
 
-    /// Asks the actor to end once the message in hand is done.
+    /// Asks the actor to stop after the current message.
     pub(super) fn stop_gracefully(&self) {
-        if let Some(cell) = self.cell.get() {
-            cell.stop(None);
+        if let Some(actor) = self.actor.get() {
+            actor.stop(None);
         }
     }
 
     /// Asks for the state; `None` if an earlier question is still open or the actor is gone.
     pub(super) fn observe(&self) -> Option<oneshot::Receiver<Value>> {
-        let prompter = self.prompter.get()?;
+        let actor = self.actor.get()?;
         if self.observing.swap(true, Ordering::AcqRel) {
             return None;
         }
         let (sender, receiver) = oneshot::channel();
-        prompter(SystemMessage::Observe(sender)).then_some(receiver)
+        actor.send_message(Envelope::Observe(sender)).is_ok().then_some(receiver)
     }
 
-    /// Has the room panic when it comes to it; says whether it will.
+    /// Makes the actor panic after the waiting messages. Returns false if the actor is gone.
     pub(super) fn panic(&self) -> bool {
-        self.prompter.get().is_some_and(|prompter| prompter(SystemMessage::Panic))
+        self.actor.get().is_some_and(|actor| actor.send_message(Envelope::Panic).is_ok())
     }
 }

@@ -26,11 +26,11 @@ pub enum LifecycleState {
     /// In `start`, or waiting for its predecessor of the same name to end.
     Starting,
     Running,
-    /// Between two lives.
+    /// Between two runs.
     Restarting,
     /// Told to stop; its children go first.
     Stopping,
-    /// There will be no further life.
+    /// There will be no further run.
     Stopped,
 }
 
@@ -68,7 +68,7 @@ pub(super) struct StatsSnapshot {
 ///
 /// The lock on them is held for nanoseconds and never over an await, so that a reader depends on no other task.
 pub(super) struct Stats {
-    born: Instant,
+    created: Instant,
     inner: Mutex<Inner>,
 }
 
@@ -88,7 +88,7 @@ struct Inner {
 impl Stats {
     pub(super) fn new() -> Self {
         Self {
-            born: Instant::now(),
+            created: Instant::now(),
             inner: Mutex::new(Inner {
                 status: LifecycleState::Starting,
                 handled: 0,
@@ -127,7 +127,7 @@ impl Stats {
 
     /// The message in hand is handled, well or not.
     pub(super) fn handled(&self) {
-        let second = self.born.elapsed().as_secs();
+        let second = self.created.elapsed().as_secs();
         let index = usize::try_from(second).unwrap_or_default() % RATE_SECONDS;
         let mut inner = self.inner();
         let Some((name, since)) = inner.busy.take() else { return };
@@ -160,7 +160,7 @@ impl Stats {
     }
 
     pub(super) fn read(&self) -> StatsSnapshot {
-        let age = self.born.elapsed();
+        let age = self.created.elapsed();
         let window = Duration::from_secs(RATE_SECONDS.try_into().unwrap_or(u64::MAX));
         let inner = self.inner();
         let mut latencies = inner.latencies.clone();

@@ -1,7 +1,7 @@
-//! Timers, tasks and watches: what an actor sends off and hears of again as a message.
+//! Runs the timers, tasks and watches of an actor, and delivers their results as messages.
 //!
-//! All end with the life that began them, and put their message into that life's own mailbox: nothing of an
-//! earlier life reaches a later one. A dropped handle also takes back a message that already waits.
+//! They end with the run that started them, and send to that run's own mailbox, so no message of an earlier run reaches a
+//! later one. Dropping a handle also cancels a message that already waits.
 
 use std::fmt;
 use std::panic::AssertUnwindSafe;
@@ -10,47 +10,49 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use thiserror::Error;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
-use super::actor::{Crash, Message, panic_text};
-use super::address::{Mailbox, Source};
+use super::actor::{Crash, panic_text};
+use super::any_actor::AnyMessage;
+use super::mailbox::{Mailbox, Source, UNBOUNDED};
 
-/// The hold on an errand: dropped, it ends it.
-struct Hold {
+/// Cancels a task and its message when it is dropped.
+struct CancelOnDrop {
     cancelled: Arc<AtomicBool>,
     abort: AbortHandle,
 }
 
-impl Drop for Hold {
+impl Drop for CancelOnDrop {
     fn drop(&mut self) {
         self.cancelled.store(true, Ordering::Release);
         self.abort.abort();
     }
 }
 
-/// A message to oneself, later. Dropped, it never arrives, not even if it already waits in the mailbox.
+/// A pending timer. If the handle is dropped, the message isn't handled, even if it already waits in the mailbox.
 #[must_use = "a timer that is dropped is cancelled"]
 pub struct TimerHandle {
-    hold: Hold,
+    guard: CancelOnDrop,
 }
 
 impl TimerHandle {
-    /// Takes it back; the same as dropping it.
+    /// Cancels the timer, as dropping the handle does.
     pub fn cancel(self) {}
 }
 
 impl fmt::Debug for TimerHandle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Timer({})", if self.hold.abort.is_finished() { "fired" } else { "waits" })
+        write!(f, "Timer({})", if self.guard.abort.is_finished() { "fired" } else { "waits" })
     }
 }
 
-/// Work beside the mailbox. Dropped, it is aborted at its next await, and its result never arrives.
+/// A running task. If the handle is dropped, the task is aborted at its next await, and its result isn't handled.
 #[must_use = "a task that is dropped is aborted"]
 pub struct TaskHandle {
-    hold: Hold,
+    guard: CancelOnDrop,
     name: &'static str,
 }
 
@@ -61,7 +63,7 @@ impl TaskHandle {
 
     /// Returns true if the task has ended. Its result may still wait in the mailbox.
     pub fn is_finished(&self) -> bool {
-        self.hold.abort.is_finished()
+        self.guard.abort.is_finished()
     }
 }
 
@@ -79,68 +81,69 @@ pub struct TaskPanicked {
     pub text: String,
 }
 
-pub(super) fn after<M: Message>(mailbox: &Mailbox<M>, delay: Duration, msg: M) -> TimerHandle {
-    let cancelled = Arc::new(AtomicBool::new(false));
-    let (to, source) = (mailbox.clone(), Source::Errand { is_cancelled: Arc::clone(&cancelled) });
-    let abort = send_off(mailbox, async move {
+/// Converts the result of a task into a message.
+pub(super) type IntoMessage<T> = Box<dyn FnOnce(Result<T, TaskPanicked>) -> AnyMessage + Send>;
+
+pub(super) fn timer(mailbox: &Mailbox, delay: Duration, msg: AnyMessage) -> TimerHandle {
+    let fire = async move {
         tokio::time::sleep(delay).await;
-        // Refused only when the life is over, and its messages with it.
-        let _ = to.put(msg, source, usize::MAX);
-    });
-    TimerHandle { hold: Hold { cancelled, abort } }
+        msg
+    };
+    TimerHandle { guard: send_when_ready(mailbox, Box::pin(fire)) }
 }
 
-pub(super) fn task<M, F>(
-    mailbox: &Mailbox<M>,
+pub(super) fn task<T: Send + 'static>(
+    mailbox: &Mailbox,
     name: &'static str,
-    future: F,
-    done: impl FnOnce(Result<F::Output, TaskPanicked>) -> M + Send + 'static,
-) -> TaskHandle
-where
-    M: Message,
-    F: Future + Send + 'static,
-    F::Output: Send,
-{
-    let cancelled = Arc::new(AtomicBool::new(false));
-    let (to, source) = (mailbox.clone(), Source::Errand { is_cancelled: Arc::clone(&cancelled) });
-    // A future that is awaited by one that owns it is kept twice in that. In a box it isn't: the wait for a container's
-    // end had grown to 14 KB so.
-    let caught = Box::pin(AssertUnwindSafe(future).catch_unwind());
-    let abort = send_off(mailbox, async move {
-        let result = caught.await;
-        let result = result.map_err(|panic| TaskPanicked { task: name, text: panic_text(&*panic) });
-        match std::panic::catch_unwind(AssertUnwindSafe(|| done(result))) {
-            Ok(msg) => {
-                let _ = to.put(msg, source, usize::MAX);
-            }
-            // The room would wait for ever for a message that can't be made.
-            Err(panic) => to.life.fail(Crash::panicked(&*panic)),
-        }
-    });
-    TaskHandle { hold: Hold { cancelled, abort }, name }
+    future: BoxFuture<'static, T>,
+    into_message: IntoMessage<T>,
+) -> TaskHandle {
+    let run = async move {
+        let result = AssertUnwindSafe(future).catch_unwind().await;
+        into_message(result.map_err(|panic| TaskPanicked { task: name, text: panic_text(&*panic) }))
+    };
+    TaskHandle { guard: send_when_ready(mailbox, Box::pin(run)), name }
 }
 
-pub(super) fn watch<M: Message, T: Send + Sync + 'static>(
-    mailbox: &Mailbox<M>,
+pub(super) fn watch<T: Send + Sync + 'static>(
+    mailbox: &Mailbox,
     mut watched: watch::Receiver<T>,
-    msg: fn() -> M,
+    msg: Box<dyn Fn() -> AnyMessage + Send>,
 ) {
     watched.mark_unchanged();
-    let (to, is_waiting) = (mailbox.clone(), Arc::new(AtomicBool::new(false)));
-    send_off(mailbox, async move {
+    let recipient = mailbox.clone();
+    let is_waiting = Arc::new(AtomicBool::new(false));
+    let notify = async move {
         while watched.changed().await.is_ok() {
             if !is_waiting.swap(true, Ordering::AcqRel) {
-                let _ = to.put(msg(), Source::Watch { is_waiting: Arc::clone(&is_waiting) }, usize::MAX);
+                let _ =
+                    recipient.put(msg(), Source::Watch { is_waiting: Arc::clone(&is_waiting) }, UNBOUNDED);
             }
         }
-    });
+    };
+    spawn(mailbox, Box::pin(notify));
 }
 
-fn send_off<M>(mailbox: &Mailbox<M>, errand: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
-    let over = mailbox.life.over.clone();
-    let errand = Box::pin(errand);
-    let bounded = async move {
-        let _ = over.run_until_cancelled(errand).await;
+fn send_when_ready(mailbox: &Mailbox, msg: BoxFuture<'static, AnyMessage>) -> CancelOnDrop {
+    let cancelled = Arc::new(AtomicBool::new(false));
+    let source = Source::Task { is_cancelled: Arc::clone(&cancelled) };
+    let recipient = mailbox.clone();
+    let send = async move {
+        match AssertUnwindSafe(msg).catch_unwind().await {
+            // The mailbox refuses only after the run has ended.
+            Ok(msg) => drop(recipient.put(msg, source, UNBOUNDED)),
+            // Otherwise the actor would wait forever for a message that can't be created.
+            Err(panic) => recipient.run.fail(Crash::panicked(&*panic)),
+        }
     };
-    mailbox.life.tasks.spawn(bounded).abort_handle()
+    CancelOnDrop { cancelled, abort: spawn(mailbox, Box::pin(send)) }
+}
+
+/// Runs a future until it completes or the run ends.
+fn spawn(mailbox: &Mailbox, future: BoxFuture<'static, ()>) -> AbortHandle {
+    let ended = mailbox.run.ended.clone();
+    let bounded = async move {
+        let _ = ended.run_until_cancelled(future).await;
+    };
+    mailbox.run.tasks.spawn(bounded).abort_handle()
 }

@@ -1,4 +1,4 @@
-//! The root of a tree: started, looked at, stopped, mourned.
+//! Starts and stops a tree of actors.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -12,17 +12,19 @@ use tokio_util::sync::CancellationToken;
 use tracing::Span;
 
 use super::actor::{Actor, Crash, Message};
-use super::address::{Address, Slot};
+use super::address::Address;
+use super::any_actor::ActorFactory;
 use super::introspect::Introspect;
+use super::mailbox::Slot;
 use super::run::TreeContext;
-use super::supervisor::{ActorSlot, Restart, Supervisor, kind_of};
+use super::supervisor::{Restart, Supervisor};
 use super::tree_node::{ActorNode, ActorPath, SupervisorCommand};
 
-/// A running tree. Dropped, it is killed.
+/// A running tree of actors. Dropping it kills them.
 pub struct ActorTree<M> {
     root: Address<M>,
     node: Arc<ActorNode>,
-    world: Arc<TreeContext>,
+    timings: Arc<Timings>,
     dropped: CancellationToken,
 }
 
@@ -45,7 +47,7 @@ pub struct StopError {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TreeEnd {
-    /// In order: it was told to, or its root stopped by itself.
+    /// The tree has stopped gracefully, on request or by itself.
     Stopped,
     /// The root crashed too often, or a child of it did.
     GaveUp {
@@ -66,18 +68,18 @@ impl<M: Message> ActorTree<M> {
         args: A::Args,
         timings: Arc<Timings>,
     ) -> Result<Self, StartError> {
-        let path = ActorPath::root(name);
-        let slot = Arc::new(Slot::new(path.clone(), A::MAILBOX_MAX));
-        let (node, orders) = ActorNode::new(path, name.to_owned(), kind_of::<A>());
-        let world = Arc::new(TreeContext { timings, span: Span::current() });
-        let (first, up) = oneshot::channel();
-        let place = ActorSlot { slot: Arc::clone(&slot), node: Arc::clone(&node), orders };
-        let mut keeper: Supervisor<A> = Supervisor::new(place, args, Restart::OnCrash, Arc::clone(&world));
-        keeper.first = Some(first);
-        let tree = Self { root: Address::of(slot), node, world, dropped: keeper.orphaned.clone() };
-        let body = keeper.launch();
-        tokio::spawn(keeper.keep(Some(body), None));
-        match up.await.unwrap_or_else(|_| Err(Crash::because("it stopped before it was up"))) {
+        let slot = Arc::new(Slot::new::<A>(ActorPath::root(name)));
+        let root = Address::new(Arc::clone(&slot));
+        let context = Arc::new(TreeContext { timings: Arc::clone(&timings), span: Span::current() });
+        let factory = ActorFactory::new::<A>(args);
+        let mut supervisor = Supervisor::new(name.to_owned(), slot, factory, Restart::OnCrash, context);
+        let (first_start, started) = oneshot::channel();
+        supervisor.first_start = Some(first_start);
+        let tree =
+            Self { root, node: Arc::clone(&supervisor.node), timings, dropped: supervisor.orphaned.clone() };
+        supervisor.spawn(None);
+
+        match started.await.unwrap_or_else(|_| Err(Crash::because("it stopped before it was up"))) {
             Ok(()) => Ok(tree),
             Err(crash) => {
                 tree.node.ended.cancelled().await;
@@ -93,7 +95,7 @@ impl<M: Message> ActorTree<M> {
 
     /// A view of the tree, to hand out.
     pub fn introspect(&self) -> Introspect {
-        Introspect::new(Arc::clone(&self.node), Arc::clone(&self.world.timings))
+        Introspect::new(Arc::clone(&self.node), Arc::clone(&self.timings))
     }
 
     /// Ends the tree, children first. A tenth of the time is kept for killing what doesn't stop.
@@ -102,7 +104,7 @@ impl<M: Message> ActorTree<M> {
     /// Something holds a thread without an await, and can't be killed.
     pub async fn stop(&self, deadline: Duration) -> Result<(), StopError> {
         let begun = Instant::now();
-        self.node.order(SupervisorCommand::Stop { deadline: begun + deadline * 9 / 10 });
+        self.node.send(SupervisorCommand::Stop { deadline: begun + deadline * 9 / 10 });
         let ended = tokio::time::timeout_at(begun + deadline, self.node.ended.cancelled()).await;
         ended.map_err(|_| StopError { deadline, stuck: running(&self.node) })
     }
@@ -123,7 +125,7 @@ impl<M> Drop for ActorTree<M> {
 
 /// Returns the innermost actors that still run. Actors that only wait for these aren't listed.
 fn running(node: &Arc<ActorNode>) -> Vec<ActorPath> {
-    let children = node.family().everyone();
+    let children = node.children().all();
     let stuck: Vec<ActorPath> = children.iter().flat_map(running).collect();
     match stuck.is_empty() && !node.ended.is_cancelled() {
         true => vec![node.path.clone()],

@@ -1,6 +1,5 @@
-//! An actor's place in the tree, over all its lives.
+//! An actor's place in the tree, over all its runs.
 
-use std::any::Any;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
@@ -10,6 +9,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::mailbox::Slot;
 use super::run::ActorRun;
 use super::stats::Stats;
 
@@ -59,7 +59,7 @@ impl fmt::Debug for ActorPath {
 
 /// Commands to the supervisor of an actor.
 pub(super) enum SupervisorCommand {
-    /// End it in order, by this time.
+    /// Stop the actor gracefully, by this time.
     Stop { deadline: Instant },
     /// Kill it and start it again; answered when that is done.
     Restart(oneshot::Sender<()>),
@@ -71,41 +71,42 @@ pub(super) struct ActorNode {
     pub(super) name: String,
     pub(super) kind: &'static str,
     pub(super) stats: Stats,
-    /// Fired when the keeper has ended: there will be no further life.
+    /// Fired when the supervisor has ended, so that no further run will begin.
     pub(super) ended: CancellationToken,
-    /// The last crash, if the keeper gave up for too many.
+    /// The last crash, if the supervisor gave up for too many.
     pub(super) gave_up: OnceLock<String>,
-    orders: mpsc::UnboundedSender<SupervisorCommand>,
-    family: Mutex<Children>,
+    commands: mpsc::UnboundedSender<SupervisorCommand>,
+    children: Mutex<Children>,
     current: Mutex<Option<Arc<ActorRun>>>,
 }
 
-/// The children of a life.
+/// The children of a run.
 #[derive(Default)]
 pub(super) struct Children {
-    /// No more children are taken in.
+    /// True if no more children may be started.
     pub(super) closed: bool,
-    /// Those with a name of their own.
-    pub(super) living: BTreeMap<String, Arc<ActorNode>>,
-    /// Those told to go. Their names are free; a successor waits for their end.
-    pub(super) leaving: Vec<Arc<ActorNode>>,
-    /// Slots of children, by name, so that addresses that someone kept reach the child of the next life.
-    slots: BTreeMap<String, Weak<dyn Any + Send + Sync>>,
+    /// The children that haven't been told to stop, by name.
+    pub(super) active: BTreeMap<String, Arc<ActorNode>>,
+    /// The children that were told to stop. Their names are free, but a successor waits for their end.
+    pub(super) stopping: Vec<Arc<ActorNode>>,
+    /// Slots of children, by name, so that existing addresses reach the child of the next run.
+    slots: BTreeMap<String, Weak<Slot>>,
 }
 
 impl Children {
-    pub(super) fn everyone(&self) -> Vec<Arc<ActorNode>> {
-        self.living.values().chain(&self.leaving).cloned().collect()
+    pub(super) fn all(&self) -> Vec<Arc<ActorNode>> {
+        self.active.values().chain(&self.stopping).cloned().collect()
     }
 
-    /// The slot that a child of this name had in an earlier life of its parent, if an address of it is still held.
-    pub(super) fn remembered<S: Any + Send + Sync>(&self, name: &str) -> Option<Arc<S>> {
-        self.slots.get(name)?.upgrade()?.downcast().ok()
-    }
-
-    pub(super) fn remember(&mut self, name: &str, slot: Weak<dyn Any + Send + Sync>) {
+    /// Returns the slot that this child had in an earlier run of its parent, if an address still refers to it and the message
+    /// type is the same. Otherwise it stores and returns `new`.
+    pub(super) fn reuse_slot(&mut self, name: &str, new: Slot) -> Arc<Slot> {
+        let earlier = self.slots.get(name).and_then(Weak::upgrade);
+        let slot =
+            earlier.filter(|slot| slot.message_type == new.message_type).unwrap_or_else(|| Arc::new(new));
         self.slots.retain(|_, slot| slot.strong_count() > 0);
-        self.slots.insert(name.to_owned(), slot);
+        self.slots.insert(name.to_owned(), Arc::downgrade(&slot));
+        slot
     }
 
     pub(super) fn forget(&mut self, name: &str) {
@@ -119,7 +120,7 @@ impl ActorNode {
         name: String,
         kind: &'static str,
     ) -> (Arc<Self>, mpsc::UnboundedReceiver<SupervisorCommand>) {
-        let (orders, receiver) = mpsc::unbounded_channel();
+        let (commands, receiver) = mpsc::unbounded_channel();
         let node = Self {
             path,
             name,
@@ -127,27 +128,27 @@ impl ActorNode {
             stats: Stats::new(),
             ended: CancellationToken::new(),
             gave_up: OnceLock::new(),
-            orders,
-            family: Mutex::default(),
+            commands,
+            children: Mutex::default(),
             current: Mutex::default(),
         };
         (Arc::new(node), receiver)
     }
 
-    pub(super) fn family(&self) -> MutexGuard<'_, Children> {
-        self.family.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn children(&self) -> MutexGuard<'_, Children> {
+        self.children.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn current(&self) -> Option<Arc<ActorRun>> {
         self.current.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    pub(super) fn set_current(&self, life: Option<Arc<ActorRun>>) {
-        *self.current.lock().unwrap_or_else(PoisonError::into_inner) = life;
+    pub(super) fn set_current(&self, run: Option<Arc<ActorRun>>) {
+        *self.current.lock().unwrap_or_else(PoisonError::into_inner) = run;
     }
 
-    /// Tells the keeper; false if it has ended.
-    pub(super) fn order(&self, order: SupervisorCommand) -> bool {
-        self.orders.send(order).is_ok()
+    /// Sends a command to the supervisor. Returns false if it has ended.
+    pub(super) fn send(&self, command: SupervisorCommand) -> bool {
+        self.commands.send(command).is_ok()
     }
 }
