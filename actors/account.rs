@@ -15,7 +15,7 @@ pub(crate) enum AccountError {
     Token(#[from] SealError),
 }
 
-pub(crate) fn account(cluster: &Cluster, seal: &impl Seal) -> Result<Account, AccountError> {
+pub(crate) fn account(cluster: &Cluster, seal: &dyn Seal) -> Result<Account, AccountError> {
     let provider = cluster.provider.as_ref().ok_or(AccountError::Missing(DataRefusal::NoProvider))?;
     let token = seal.open(Provider::LABEL, &provider.sealed)?;
     let token = SecretBox::new(String::from_utf8_lossy(token.expose()).into_owned());

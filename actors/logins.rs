@@ -16,7 +16,7 @@ pub(crate) fn label(host: &RegistryHost) -> String {
 }
 
 /// Gives `images` what the state says.
-pub(crate) fn teach(images: &impl Images, seal: &impl Seal, cluster: &Cluster) {
+pub(crate) fn teach(images: &dyn Images, seal: &dyn Seal, cluster: &Cluster) {
     let login = |(host, login): (&RegistryHost, &RegistryLogin)| {
         let opened = seal.open(&label(host), &login.sealed);
         let password = opened.map_err(|error| {

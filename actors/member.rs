@@ -8,12 +8,9 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, select_all};
-use mill_drivers::cdi::Devices as _;
-use mill_drivers::clock::Clock as _;
 use mill_drivers::node_directory::{Identity, NodeDirectory};
-use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
+use mill_drivers::node_drivers::NodeDrivers;
 use mill_drivers::seal::DatagramSeal;
-use mill_drivers::seal::Seal as _;
 use mill_fsm::Cluster;
 use mill_fsm::level::{APPLICATIONS, CONTAINER_NETWORK, MESH_KEYS, PRIVILEGES, ROTATED_KEYS};
 use mill_model::node::{NodeFacts, NodeOffer};
@@ -105,13 +102,13 @@ pub(crate) struct KeysInUse {
 }
 
 /// A node that has an identity, as its background jobs see it.
-pub(crate) struct MemberContext<O> {
+pub(crate) struct MemberContext {
     pub identity: Identity,
     /// Pin of this node's own TLS key.
     pub tls_key: TlsKeyPin,
     pub settings: Settings,
     pub home: Arc<NodeDirectory>,
-    pub outside: O,
+    pub outside: NodeDrivers,
     pub published: PublishedState,
     pub channels: Arc<Channels>,
     /// Connections to other nodes.
@@ -121,12 +118,12 @@ pub(crate) struct MemberContext<O> {
 
 /// A member with its replicated log.
 #[derive(Clone)]
-pub(crate) struct JobContext<O> {
-    pub node: Arc<MemberContext<O>>,
+pub(crate) struct JobContext {
+    pub node: Arc<MemberContext>,
     pub log: LogClient,
 }
 
-impl<O: NodeDrivers> JobContext<O> {
+impl JobContext {
     /// Starts a job as a child of `parent`.
     pub(crate) fn spawn<J: Job>(
         &self,
@@ -139,7 +136,7 @@ impl<O: NodeDrivers> JobContext<O> {
     }
 }
 
-impl<O: NodeDrivers> MemberContext<O> {
+impl MemberContext {
     pub(crate) fn cluster(&self) -> Arc<Cluster> {
         Arc::clone(&self.published.cluster.borrow())
     }
@@ -175,7 +172,7 @@ impl<O: NodeDrivers> MemberContext<O> {
     }
 
     /// Returns a future that is ready after the first change since this call.
-    fn next_change(&self) -> impl Future<Output = ()> + use<O> {
+    fn next_change(&self) -> impl Future<Output = ()> + use<> {
         fn changed<T: Send + Sync + 'static>(channel: &watch::Sender<T>) -> BoxFuture<'static, ()> {
             let mut receiver = channel.subscribe();
             Box::pin(async move { _ = receiver.changed().await })
@@ -198,7 +195,7 @@ impl<O: NodeDrivers> MemberContext<O> {
     }
 
     pub(crate) fn now(&self) -> Timestamp {
-        self.outside.drivers().clock().now()
+        self.outside.drivers.clock.now()
     }
 
     pub(crate) fn is_leading(&self) -> bool {
@@ -213,7 +210,7 @@ impl<O: NodeDrivers> MemberContext<O> {
 
     /// Returns true if this node leads, and can open the cluster's encrypted values.
     pub(crate) fn leads_with_keys(&self, cluster: &Cluster) -> bool {
-        self.is_leading() && self.follows_keys(cluster) && !self.outside.drivers().seal().is_sealed()
+        self.is_leading() && self.follows_keys(cluster) && !self.outside.drivers.seal.is_sealed()
     }
 
     /// Describes this node, without the fields that some node of this state doesn't understand yet.
@@ -236,7 +233,7 @@ impl<O: NodeDrivers> MemberContext<O> {
             offer: if cluster.level >= APPLICATIONS {
                 NodeOffer {
                     mounts: settings.offer.mounts.clone(),
-                    devices: self.outside.drivers().devices().list(),
+                    devices: self.outside.drivers.devices.list(),
                     used_networks: self.used_networks(cluster),
                 }
             } else {

@@ -3,10 +3,6 @@
 
 use std::collections::BTreeSet;
 
-use mill_drivers::containers::Containers as _;
-use mill_drivers::node_drivers::Drivers;
-use mill_drivers::records::Records as _;
-use mill_drivers::volumes::EphemeralVolumes as _;
 use mill_model::{AllocId, ContainerName, Incarnation, Phase};
 use tracing::{debug, info, warn};
 
@@ -23,7 +19,7 @@ pub struct LocalAllocs {
     volumes: Vec<AllocId>,
 }
 
-impl<D: Drivers> Agent<D> {
+impl Agent {
     pub(super) fn sweep_later(&mut self, ctx: &ActorContext<Self>) {
         self.sweep_due = Some(ctx.send_after(ctx.timings().collect_every, Msg::Sweep));
     }
@@ -33,18 +29,18 @@ impl<D: Drivers> Agent<D> {
         let drivers = self.home.drivers.clone();
         let look = async move {
             let mut found = LocalAllocs::default();
-            match drivers.containers().leftovers(&BTreeSet::new()).await {
+            match drivers.containers.leftovers(&BTreeSet::new()).await {
                 Ok(names) => {
                     let names = names.into_iter().map(|name| (name.alloc, name.incarnation));
                     found.containers = Some(names.collect());
                 }
                 Err(error) => debug!(%error, "containers can't be listed, a sweep tries again soon"),
             }
-            match drivers.records().list().await {
+            match drivers.records.list().await {
                 Ok(listed) => found.records = listed.into_iter().map(|listed| listed.alloc).collect(),
                 Err(error) => warn!(%error, "records can't be listed"),
             }
-            match drivers.scratch().leftovers(&BTreeSet::new()).await {
+            match drivers.scratch.leftovers(&BTreeSet::new()).await {
                 Ok(allocs) => found.volumes = allocs.into_iter().collect(),
                 Err(error) => warn!(%error, "ephemeral volumes can't be listed"),
             }
@@ -96,7 +92,7 @@ impl<D: Drivers> Agent<D> {
         let remove = async move {
             for (alloc, incarnation) in containers {
                 let name = ContainerName { alloc, incarnation };
-                match home.drivers.containers().remove(&name).await {
+                match home.drivers.containers.remove(&name).await {
                     Ok(()) => {
                         info!(container = %name, "removed an orphaned container");
                         let _ = home.streams.tell(OutputEvent::Ended { name });
@@ -106,7 +102,7 @@ impl<D: Drivers> Agent<D> {
             }
             // After the containers that may use them.
             for alloc in volumes {
-                match home.drivers.scratch().remove(&alloc).await {
+                match home.drivers.scratch.remove(&alloc).await {
                     Ok(()) => info!(%alloc, "removed orphaned ephemeral volumes"),
                     Err(error) => warn!(%alloc, %error, "ephemeral volumes can't be removed"),
                 }
@@ -114,7 +110,7 @@ impl<D: Drivers> Agent<D> {
             for alloc in records {
                 info!(%alloc, "removed an orphaned alloc record");
                 let _ = home.streams.tell(OutputEvent::Forget { alloc: alloc.clone() });
-                if let Err(error) = home.drivers.records().remove(&alloc).await {
+                if let Err(error) = home.drivers.records.remove(&alloc).await {
                     warn!(%alloc, %error, "a record can't be removed");
                 }
             }

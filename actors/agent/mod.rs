@@ -20,12 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use mill_control::dispatch::{Ack, Inventory, NodeEvent, Order, Refusal};
 use mill_control::node::{AgentCore, Effect};
 use mill_control::prefetch::PrefetchReport;
-use mill_drivers::clock::Clock as _;
-use mill_drivers::containers::Containers as _;
-use mill_drivers::datapath::Datapath as _;
-use mill_drivers::node_drivers::Drivers;
-use mill_drivers::records::Records as _;
-use mill_drivers::sockets::{PortFilter, Sockets as _};
+use mill_drivers::sockets::PortFilter;
 use mill_model::limits::{DECLARED_PORTS, MAPPED_PORTS};
 use mill_model::ports::MappedPort;
 use mill_model::{AllocId, AllocStatus, Failure, Term};
@@ -117,17 +112,17 @@ pub enum Msg {
 }
 
 #[derive(Clone)]
-pub struct Args<D> {
+pub struct Args {
     /// Context shared by the agent and its allocs.
-    pub home: AllocContext<D>,
+    pub home: AllocContext,
     /// Board on which pulls publish their progress.
     pub pulls: PullProgress,
     /// Waits until no node leads connections to a replica that the state has stopped, and its visitors have their answers.
     pub withdraw: Withdraw,
 }
 
-pub struct Agent<D> {
-    home: AllocContext<D>,
+pub struct Agent {
+    home: AllocContext,
     node: AgentCore,
     images: Address<images::Msg>,
     addresses: BTreeMap<AllocId, Address<alloc::Msg>>,
@@ -148,13 +143,13 @@ pub struct Agent<D> {
     shutdown: Option<TaskHandle>,
 }
 
-impl<D: Drivers> Actor for Agent<D> {
+impl Actor for Agent {
     type Msg = Msg;
-    type Args = Args<D>;
+    type Args = Args;
     /// Reports of a thousand allocs at once, thrice.
     const MAILBOX_MAX: usize = 4096;
 
-    async fn start(ctx: &ActorContext<Self>, args: Args<D>) -> Result<Self, Crash> {
+    async fn start(ctx: &ActorContext<Self>, args: Args) -> Result<Self, Crash> {
         // Nothing is wanted of it yet.
         args.pulls.tell_ahead(args.home.node.clone(), PrefetchReport::new());
         let images = images::Args {
@@ -162,10 +157,10 @@ impl<D: Drivers> Actor for Agent<D> {
             cluster: args.home.resolvers.cluster.clone(),
             pulls: args.pulls.clone(),
         };
-        let images = ctx.spawn_child::<Images<D>>("images", images, Restart::OnCrash)?;
+        let images = ctx.spawn_child::<Images>("images", images, Restart::OnCrash)?;
         let mut state = Self {
-            node: AgentCore::new(first_port(args.home.drivers.clock().now().0))
-                .with_loopbacks(args.home.drivers.datapath().mode().is_kernel()),
+            node: AgentCore::new(first_port(args.home.drivers.clock.now().0))
+                .with_loopbacks(args.home.drivers.datapath.mode().is_kernel()),
             home: args.home,
             images,
             addresses: BTreeMap::new(),
@@ -235,11 +230,11 @@ fn first_port(now_ms: u64) -> u16 {
     DECLARED_PORTS.start().saturating_add(offset)
 }
 
-impl<D: Drivers> Agent<D> {
+impl Agent {
     /// Begins what was here before this daemon.
     async fn restore(&mut self, ctx: &ActorContext<Self>) -> Result<(), Crash> {
-        let listed = self.home.drivers.records().list().await?;
-        let (mut allocs, boot): (u32, String) = (0, self.home.drivers.containers().boot());
+        let listed = self.home.drivers.records.list().await?;
+        let (mut allocs, boot): (u32, String) = (0, self.home.drivers.containers.boot());
         for listed in listed {
             let alloc = listed.alloc;
             let record = match alloc::read_record(listed.kept) {
@@ -278,7 +273,7 @@ impl<D: Drivers> Agent<D> {
                     let alloc = begin.assignment.alloc.clone();
                     let (home, images) = (self.home.clone(), self.images.clone());
                     let args = alloc::Args { home, begin, agent: ctx.address(), images };
-                    let address = ctx.spawn_child::<Alloc<D>>(alloc.to_string(), args, Restart::Forever)?;
+                    let address = ctx.spawn_child::<Alloc>(alloc.to_string(), args, Restart::Forever)?;
                     self.addresses.insert(alloc, address);
                 }
                 Effect::Stop { alloc } => self.stop(ctx, &alloc),
@@ -318,7 +313,7 @@ impl<D: Drivers> Agent<D> {
     fn forget(&mut self, ctx: &ActorContext<Self>, alloc: AllocId) {
         self.over(ctx, &alloc);
         let _ = self.home.streams.tell(OutputEvent::Forget { alloc: alloc.clone() });
-        let records = self.home.drivers.records().clone();
+        let records = self.home.drivers.records.clone();
         let remove = async move {
             if let Err(error) = records.remove(&alloc).await {
                 warn!(%alloc, %error, "an alloc's record can't be removed; the next sweep tries again");
@@ -331,7 +326,7 @@ impl<D: Drivers> Agent<D> {
     /// Mapped ports that programs of this machine hold.
     async fn taken(&self) -> BTreeSet<u16> {
         let pool = PortFilter::Range(*MAPPED_PORTS.start(), *MAPPED_PORTS.end());
-        match self.home.drivers.sockets().taken(&pool).await {
+        match self.home.drivers.sockets.taken(&pool).await {
             Ok(taken) => taken,
             Err(error) => {
                 warn!(%error, "failed to find which mapped ports other programs use");

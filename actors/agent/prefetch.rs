@@ -1,7 +1,6 @@
 //! Images that the leader wants here before allocs need them.
 
 use mill_control::dispatch::NodeEvent;
-use mill_drivers::node_drivers::Drivers;
 use mill_model::{Failure, ImageRef};
 use tracing::{debug, info};
 
@@ -18,7 +17,7 @@ pub(super) enum Prefetch {
     Later(TimerHandle),
 }
 
-impl<D: Drivers> Agent<D> {
+impl Agent {
     pub(super) fn fetch(&mut self, ctx: &ActorContext<Self>, errand: u64, image: ImageRef) {
         info!(%image, "fetching an image ahead of its allocs");
         let (images, timings) = (self.images.clone(), ctx.timings().clone());

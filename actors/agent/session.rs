@@ -1,8 +1,6 @@
 //! The leader's session: orders in, batches of statuses and news of images out.
 
 use mill_control::dispatch::{Ack, Inventory, NodeEvent, Order, Refusal};
-use mill_drivers::clock::Clock as _;
-use mill_drivers::node_drivers::Drivers;
 use mill_model::{AllocId, AllocStatus, Term};
 use tracing::{debug, info};
 
@@ -11,7 +9,7 @@ use crate::alloc;
 use crate::kit::{ActorContext, Crash, Reply};
 use crate::recipient::Recipient;
 
-impl<D: Drivers> Agent<D> {
+impl Agent {
     pub(super) fn open(
         &mut self,
         ctx: &ActorContext<Self>,
@@ -62,7 +60,7 @@ impl<D: Drivers> Agent<D> {
         let has_ports =
             matches!(&order, Order::Run { assignment, .. } if !assignment.container.ports.is_empty());
         let taken = if has_ports { self.taken().await } else { Default::default() };
-        let now = self.home.drivers.clock().now();
+        let now = self.home.drivers.clock.now();
         let (ack, effects) = self.node.order(order, &taken, now);
         debug!(alloc = ack.alloc.as_ref().map(tracing::field::display), outcome = ?ack.outcome, "order taken");
         reply.send(ack);

@@ -11,7 +11,6 @@ use std::sync::Arc;
 use futures::future::join_all;
 use mill_alloc::Assignment;
 use mill_control::stop_order;
-use mill_drivers::node_drivers::Drivers;
 use mill_fsm::Cluster;
 use mill_model::{AllocId, ProjectName, Timings};
 use tokio::sync::watch;
@@ -34,7 +33,7 @@ struct LocalAlloc {
     address: Address<alloc::Msg>,
 }
 
-impl<D: Drivers> Agent<D> {
+impl Agent {
     pub(super) fn halt(&mut self, ctx: &ActorContext<Self>, reply: Reply<()>) {
         let mut projects: BTreeMap<ProjectName, Vec<LocalAlloc>> = BTreeMap::new();
         for (id, address) in &self.addresses {

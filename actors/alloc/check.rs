@@ -12,12 +12,11 @@ use std::num::NonZeroU16;
 use std::time::Duration;
 
 use mill_alloc::{Assignment, Check, CheckFailure, FirstRequest, PortConflict, ProbeTarget};
-use mill_drivers::containers::{ContainerInfo, Containers as _, State};
+use mill_drivers::containers::{ContainerInfo, State};
 use mill_drivers::error_chain;
-use mill_drivers::images::Images as _;
 use mill_drivers::node_drivers::Drivers;
-use mill_drivers::probes::{HttpRequest, ProbeFailure, Probes as _};
-use mill_drivers::sockets::{Listener, PortFilter, Sockets as _};
+use mill_drivers::probes::{HttpRequest, ProbeFailure};
+use mill_drivers::sockets::{Listener, PortFilter};
 use mill_model::ports::{MappedPort, Protocol};
 use mill_model::spec::Probe;
 use mill_model::spec::defaults::HEALTH_TIMEOUT;
@@ -29,9 +28,9 @@ use super::launch::facts;
 use crate::secrets::{Redactor, SealedSecrets};
 
 /// All that a check needs to know.
-#[derive(Debug, Clone)]
-pub(super) struct Checker<D> {
-    pub(super) drivers: D,
+#[derive(Clone)]
+pub(super) struct Checker {
+    pub(super) drivers: Drivers,
     pub(super) node: NodeName,
     /// Address at which the container's ports are reached.
     pub(super) address: IpAddr,
@@ -56,7 +55,7 @@ enum Question {
     Grpc,
 }
 
-impl<D: Drivers> Checker<D> {
+impl Checker {
     /// Makes a check. What is seen is replicated and shown, so secrets in it are masked.
     pub(super) async fn check(
         &self,
@@ -78,11 +77,11 @@ impl<D: Drivers> Checker<D> {
     }
 
     pub(super) async fn redactor(&self, assignment: &Assignment) -> Redactor {
-        self.secrets.redactor(self.drivers.seal(), &assignment.container.pins, self.patience).await
+        self.secrets.redactor(&*self.drivers.seal, &assignment.container.pins, self.patience).await
     }
 
     async fn open(&self, assignment: &Assignment) -> Result<DecryptedSecrets, Failure> {
-        self.secrets.open(self.drivers.seal(), &assignment.container.pins, self.patience).await
+        self.secrets.open(&*self.drivers.seal, &assignment.container.pins, self.patience).await
     }
 
     async fn asked(&self, check: Check, assignment: &Assignment) -> Result<Option<String>, CheckFailure> {
@@ -148,7 +147,7 @@ impl<D: Drivers> Checker<D> {
     }
 
     pub(super) async fn runs(&self) -> Result<(), CheckFailure> {
-        let found = self.drivers.containers().list(&self.name.alloc).await.map_err(plain)?;
+        let found = self.drivers.containers.list(&self.name.alloc).await.map_err(plain)?;
         let runs =
             |found: &ContainerInfo| found.name == self.name && matches!(found.state, State::Running { .. });
         match found.iter().any(runs) {
@@ -163,7 +162,7 @@ impl<D: Drivers> Checker<D> {
         timeout: Duration,
         assignment: &Assignment,
     ) -> Result<(), CheckFailure> {
-        let outcome = self.drivers.containers().exec(&self.name, argv, timeout).await.map_err(plain)?;
+        let outcome = self.drivers.containers.exec(&self.name, argv, timeout).await.map_err(plain)?;
         if outcome.code == 0 {
             return Ok(());
         }
@@ -193,7 +192,7 @@ impl<D: Drivers> Checker<D> {
             return Err(self.with_replaced_port(CheckFailure { seen, clash: None }, assignment).await);
         }
         let ports = PortFilter::Ports([mapped, declared].into());
-        let listeners = self.drivers.sockets().listeners(&ports).await.map_err(plain)?;
+        let listeners = self.drivers.sockets.listeners(&ports).await.map_err(plain)?;
         let left = || deadline.saturating_duration_since(Instant::now());
         let tcp =
             |port: u16| listeners.iter().filter(move |one| one.port == port && one.protocol == Protocol::Tcp);
@@ -220,7 +219,7 @@ impl<D: Drivers> Checker<D> {
     pub(super) async fn locate(&self) -> Vec<Option<SocketAddr>> {
         let numbers = self.ports.iter().flat_map(|port| [port.mapped, port.declared.number]);
         let wanted = PortFilter::Ports(numbers.map(NonZeroU16::get).collect());
-        let Ok(listeners) = self.drivers.sockets().listeners(&wanted).await else { return vec![] };
+        let Ok(listeners) = self.drivers.sockets.listeners(&wanted).await else { return vec![] };
         self.ports.iter().map(|port| self.seen(port, &listeners)).collect()
     }
 
@@ -253,7 +252,7 @@ impl<D: Drivers> Checker<D> {
         at: SocketAddr,
         timeout: Duration,
     ) -> Result<Option<String>, ProbeFailure> {
-        let probes = self.drivers.probes();
+        let probes = &*self.drivers.probes;
         match question {
             Question::Http(request) => {
                 let elsewhere = probes.http(at, request, timeout).await?;
@@ -286,7 +285,7 @@ impl<D: Drivers> Checker<D> {
             // It is told of `$PORT` already.
             return failure;
         }
-        let Ok(image) = self.drivers.images().config(&container.image).await else { return failure };
+        let Ok(image) = self.drivers.images.config(&container.image).await else { return failure };
         let replaced = image.replaced_port(container).zip(container.ports.first());
         let Some((own, first)) = replaced else { return failure };
         let seen = format!("{}; the image sets PORT to {own}, Mill to {}", failure.seen, first.number);
@@ -299,7 +298,7 @@ impl<D: Drivers> Checker<D> {
         if mapped.is_empty() {
             return false;
         }
-        let listeners = self.drivers.sockets().listeners(&PortFilter::Ports(mapped)).await;
+        let listeners = self.drivers.sockets.listeners(&PortFilter::Ports(mapped)).await;
         // An earlier run may not be gone as a whole.
         let is_own = |one: &Listener| {
             let container = one.process.as_ref().and_then(|process| process.container.as_ref());
@@ -316,7 +315,7 @@ impl<D: Drivers> Checker<D> {
         let declared = self.ports.iter().map(|port| port.declared.number.get());
         let own: Vec<u16> = self.ports.iter().map(|port| port.mapped.get()).collect();
         let sought = declared.filter(|port| !own.contains(port)).collect();
-        let listeners = self.drivers.sockets().listeners(&PortFilter::Ports(sought)).await.ok()?;
+        let listeners = self.drivers.sockets.listeners(&PortFilter::Ports(sought)).await.ok()?;
         let speaks = |one: &&Listener| {
             self.ports
                 .iter()

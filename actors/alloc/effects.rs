@@ -4,12 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mill_alloc::{Check, CheckFailure, Effect, EffectQueue, Exit, Input, Record};
-use mill_drivers::clock::Clock as _;
-use mill_drivers::containers::{Containers as _, Oom, OomKills, SEED_DEADLINE, Signal};
-use mill_drivers::datapath::{Datapath as _, Mapping, Pair};
+use mill_drivers::containers::{Oom, OomKills, SEED_DEADLINE, Signal};
+use mill_drivers::datapath::{Mapping, Pair};
 use mill_drivers::error_chain;
-use mill_drivers::node_drivers::Drivers;
-use mill_drivers::records::Records as _;
 use mill_model::ports::MappedPort;
 use mill_model::spec::NetworkMode;
 use mill_model::{ContainerName, Failure, Incarnation, Phase, Timings};
@@ -29,7 +26,7 @@ use crate::kit::{ActorContext, Address, Crash, Reply};
 use crate::metrics::ContainerOomKills;
 use crate::{agent, images};
 
-impl<D: Drivers> Alloc<D> {
+impl Alloc {
     /// Carries out the effects in order. Returns the next input, if one of them was held back.
     pub(super) async fn run_effects(
         &mut self,
@@ -92,7 +89,7 @@ impl<D: Drivers> Alloc<D> {
             Failure::Runtime { detail: format!("its record can't be saved: {error}") }
         };
         let bytes = record.encode().map_err(|error| failure(&error))?;
-        let records = self.home.drivers.records();
+        let records = &*self.home.drivers.records;
         let Err(error) = records.write(alloc, bytes).await else { return Ok(()) };
         let failure = failure(&error);
         let Some(end) = record.end_to_mark() else { return Err(failure) };
@@ -107,7 +104,7 @@ impl<D: Drivers> Alloc<D> {
         ContainerName { alloc: self.alloc().clone(), incarnation }
     }
 
-    fn checker(&self, ctx: &ActorContext<Self>, incarnation: Incarnation) -> Checker<D> {
+    fn checker(&self, ctx: &ActorContext<Self>, incarnation: Incarnation) -> Checker {
         let patience = ctx.timings().ask_deadline;
         Checker {
             drivers: self.home.drivers.clone(),
@@ -125,7 +122,7 @@ impl<D: Drivers> Alloc<D> {
     /// Returns the kernel's mapping of the alloc's ports, if the kernel can map ports and could when the alloc was
     /// placed here.
     fn mapping(&self) -> Option<Mapping> {
-        let loopback = self.life.loopback().filter(|_| self.home.drivers.datapath().mode().is_kernel());
+        let loopback = self.life.loopback().filter(|_| self.home.drivers.datapath.mode().is_kernel());
         let assignment = self.life.assignment();
         let (service, has_metadata) = (assignment.address, assignment.container.options.metadata);
         loopback.map(|loopback| Mapping {
@@ -179,7 +176,7 @@ impl<D: Drivers> Alloc<D> {
             }
             let make = async {
                 let pins = &assignment.container.pins;
-                let secrets = home.secrets.open(home.drivers.seal(), pins, timings.ask_deadline).await?;
+                let secrets = home.secrets.open(&*home.drivers.seal, pins, timings.ask_deadline).await?;
                 check_data(&home, &assignment).await?;
                 let (mut mounts, _kept_mounted) = mounts(&home.drivers, &assignment, &timings).await?;
                 mounts.extend(layer::build_cache(&home, &assignment)?);
@@ -197,14 +194,14 @@ impl<D: Drivers> Alloc<D> {
                     secrets: &secrets,
                 };
                 let launch = launch(&name, &assignment, &home.node, &ports, outside)?;
-                let started = home.drivers.containers().start_when(&launch, may).await;
+                let started = home.drivers.containers.start_when(&launch, Box::pin(may)).await;
                 started.map_err(|error| covered(Failure::from(&error), &secrets))
             };
             // Its time begins with its turn.
             let turn = home.starts.take().await;
             let started = tokio::select! {
                 started = make => started,
-                failure = overdue(deadline, &turn, home.drivers.containers(), &stopping, &timings) => Err(failure),
+                failure = overdue(deadline, &turn, &*home.drivers.containers, &stopping, &timings) => Err(failure),
             };
             let failure = match started {
                 Ok(running) => {
@@ -228,7 +225,7 @@ impl<D: Drivers> Alloc<D> {
         &self,
         ctx: &ActorContext<Self>,
         incarnation: Incarnation,
-    ) -> impl Future<Output = Result<(), Failure>> + Send + use<D> {
+    ) -> impl Future<Output = Result<(), Failure>> + Send + use<> {
         let (here, is_task) = (ctx.address(), self.life.assignment().is_task());
         async move {
             if !is_task {
@@ -249,7 +246,7 @@ impl<D: Drivers> Alloc<D> {
             let mut attempts: u32 = 0;
             loop {
                 let waited = tokio::select! {
-                    waited = drivers.containers().wait(&name) => waited,
+                    waited = drivers.containers.wait(&name) => waited,
                     killed = survived_kills(&mut kills, &name, known, timings.usage_every) => {
                         known = killed.count;
                         let failure = match killed.whose {
@@ -276,7 +273,7 @@ impl<D: Drivers> Alloc<D> {
                         };
                     }
                     Err(error) if error.is_not_found() => {
-                        let at = drivers.clock().now();
+                        let at = drivers.clock.now();
                         return Input::Ended { incarnation, exit: Exit::Vanished, clash: None, at };
                     }
                     Err(error) => {
@@ -292,7 +289,7 @@ impl<D: Drivers> Alloc<D> {
 
     fn follow_ports(&mut self, ctx: &ActorContext<Self>, incarnation: Incarnation) {
         let (name, here) = (self.name(incarnation), ctx.address());
-        let mut opened = self.home.drivers.datapath().opened();
+        let mut opened = self.home.drivers.datapath.opened();
         let follow = async move {
             let mut known = None;
             while let Ok(all) = opened.wait_for(|all| all.get(&name) != known.as_ref()).await {
@@ -322,7 +319,7 @@ impl<D: Drivers> Alloc<D> {
     }
 
     fn kill(&mut self, ctx: &ActorContext<Self>, incarnation: Incarnation) {
-        let (name, containers) = (self.name(incarnation), self.home.drivers.containers().clone());
+        let (name, containers) = (self.name(incarnation), self.home.drivers.containers.clone());
         let kill = async move {
             match containers.signal(&name, Signal::KILL).await {
                 Err(error) if !error.is_not_found() => {
@@ -339,7 +336,7 @@ impl<D: Drivers> Alloc<D> {
         let (name, home) = (self.name(incarnation), self.home.clone());
         let deadline = removal_deadline(ctx.timings());
         let remove = async move {
-            match tokio::time::timeout(deadline, home.drivers.containers().remove(&name)).await {
+            match tokio::time::timeout(deadline, home.drivers.containers.remove(&name)).await {
                 Ok(Ok(())) => {
                     // A plane that isn't reached now compares streams and containers when it is.
                     let _ = home.streams.tell(OutputEvent::Ended { name });
@@ -396,7 +393,7 @@ impl<D: Drivers> Alloc<D> {
     async fn limit_cpu(&self, incarnation: Incarnation) {
         let Some(cpu) = self.life.assignment().container.ceilings().cpu else { return };
         let name = self.name(incarnation);
-        match self.home.drivers.containers().limit_cpu(&name, cpu).await {
+        match self.home.drivers.containers.limit_cpu(&name, cpu).await {
             Err(error) if !error.is_not_found() => {
                 let error = error_chain(&error);
                 warn!(container = %name, error, "failed to apply the container's CPU limit");
@@ -456,9 +453,9 @@ fn removal_deadline(timings: &Timings) -> Duration {
 }
 
 /// Returns the ports of an alloc that is about to start, if other programs hold some that it had.
-async fn replaced<D: Drivers>(
+async fn replaced(
     agent: &Address<agent::Msg>,
-    checker: &Checker<D>,
+    checker: &Checker,
     timings: &Timings,
 ) -> Option<Vec<MappedPort>> {
     if !checker.has_lost_ports().await {

@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use mill_alloc::Assignment;
-use mill_drivers::containers::{Containers as _, ExecOverrides};
+use mill_drivers::containers::ExecOverrides;
 use mill_drivers::error_chain;
-use mill_drivers::node_drivers::Drivers;
 use mill_model::spec::{Hook, defaults};
 use mill_model::{Failure, Timings};
 use tokio::time::Instant;
@@ -16,7 +15,7 @@ use super::check::Checker;
 /// Time for all `post-start` commands of a container. A deploy gives up after the same time by default.
 const POST_START_DEADLINE: Duration = defaults::UPDATE_DEADLINE;
 
-impl<D: Drivers> Checker<D> {
+impl Checker {
     /// Runs the `post-start` commands. If the program has ended meanwhile, its own exit counts instead of theirs.
     pub(super) async fn post_start(&self, assignment: &Assignment) -> Result<(), Failure> {
         let hooks = &assignment.container.options.post_start;
@@ -38,7 +37,7 @@ impl<D: Drivers> Checker<D> {
     }
 
     pub(super) async fn send_stop_signal(&self, timings: &Timings) {
-        let (name, containers) = (&self.name, self.drivers.containers());
+        let (name, containers) = (&self.name, &*self.drivers.containers);
         let mut attempts: u32 = 0;
         // A runtime that is away for a second must not cost the program its chance to exit cleanly.
         loop {
@@ -64,7 +63,7 @@ impl<D: Drivers> Checker<D> {
         for Hook { command, user, workdir, env } in hooks {
             let overrides = ExecOverrides { user: user.clone(), env: env.clone(), workdir: workdir.clone() };
             let left = deadline.saturating_duration_since(Instant::now());
-            let outcome = self.drivers.containers().exec_with(&self.name, command, overrides, left).await;
+            let outcome = self.drivers.containers.exec_with(&self.name, command, overrides, left).await;
             let outcome = outcome.map_err(|error| error_chain(&error))?;
             if outcome.code != 0 {
                 let program = command.first().map_or("", String::as_str);

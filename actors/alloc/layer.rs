@@ -5,9 +5,8 @@ use std::path::{Path, PathBuf};
 
 use mill_alloc::{Assignment, Predecessor};
 use mill_drivers::containers::{Mount, MountOwner, Seed};
-use mill_drivers::images::Images as _;
 use mill_drivers::node_drivers::Drivers;
-use mill_drivers::volumes::{EphemeralVolumes as _, VolumeError};
+use mill_drivers::volumes::VolumeError;
 use mill_model::builder::CACHE_PATH;
 use mill_model::spec::{VolumeKind, VolumeMount};
 use mill_model::{AllocId, ContainerSpec};
@@ -16,21 +15,18 @@ use super::AllocContext;
 use super::launch::LaunchError;
 
 /// Makes the place for what a container writes outside of its volumes, if that is limited or kept.
-pub(super) async fn make<D: Drivers>(
-    drivers: &D,
-    assignment: &Assignment,
-) -> Result<Option<PathBuf>, LaunchError> {
+pub(super) async fn make(drivers: &Drivers, assignment: &Assignment) -> Result<Option<PathBuf>, LaunchError> {
     let container = &assignment.container;
     if container.disk.is_none() && !container.options.keep_writes {
         return Ok(None);
     }
-    let made = drivers.scratch().make_layer(assignment.layer_owner(), container.disk).await;
+    let made = drivers.scratch.make_layer(assignment.layer_owner(), container.disk).await;
     made.map(Some).map_err(LaunchError::Layer)
 }
 
 /// Returns the mount of a builder's cache, unless the builder has a temporary volume there.
-pub(super) fn build_cache<D>(
-    home: &AllocContext<D>,
+pub(super) fn build_cache(
+    home: &AllocContext,
     assignment: &Assignment,
 ) -> Result<Option<Mount>, LaunchError> {
     let container = &assignment.container;
@@ -56,8 +52,8 @@ pub(super) fn is_part_of_layer(volume: &VolumeMount) -> bool {
 }
 
 /// Makes directories for the anonymous volumes of a task, and for the image's `VOLUME`s unless the layer can hold them.
-pub(super) async fn temporary_volumes<D: Drivers>(
-    drivers: &D,
+pub(super) async fn temporary_volumes(
+    drivers: &Drivers,
     owner: &AllocId,
     container: &ContainerSpec,
     is_task: bool,
@@ -65,7 +61,7 @@ pub(super) async fn temporary_volumes<D: Drivers>(
     let options = &container.options;
     let mut paths = vec![];
     if options.read_only_root || !(options.keep_writes || is_task) {
-        let image = drivers.images().config(&container.image).await;
+        let image = drivers.images.config(&container.image).await;
         let image = image.map_err(|error| LaunchError::Image(Box::new(error)))?;
         paths.extend(image.unmounted_volumes(container).into_iter().map(|path| (path, true)));
     }
@@ -74,7 +70,7 @@ pub(super) async fn temporary_volumes<D: Drivers>(
     }
     let mut mounts = vec![];
     for (number, (path, copies_image)) in paths.into_iter().enumerate() {
-        let made = drivers.scratch().make_for_image(owner, container.disk, number).await;
+        let made = drivers.scratch.make_for_image(owner, container.disk, number).await;
         let source = made.map_err(LaunchError::Layer)?;
         mounts.push(Mount { source, path, read_only: false, owner: MountOwner::Image, copies_image });
     }
@@ -82,15 +78,15 @@ pub(super) async fn temporary_volumes<D: Drivers>(
 }
 
 /// Finds the files that the alloc's predecessor had at the paths of its anonymous volumes.
-pub(super) async fn seeds<D: Drivers>(
-    drivers: &D,
+pub(super) async fn seeds(
+    drivers: &Drivers,
     assignment: &Assignment,
 ) -> Result<BTreeMap<String, Seed>, LaunchError> {
     let mut seeds = BTreeMap::new();
     let Some(Predecessor { layer_owner, container }) = assignment.seeded_from.as_deref() else {
         return Ok(seeds);
     };
-    let scratch = drivers.scratch();
+    let scratch = &*drivers.scratch;
     // The files are removed once the deploy has succeeded.
     if !scratch.leftovers(&BTreeSet::new()).await.map_err(LaunchError::Layer)?.contains(layer_owner) {
         return Ok(seeds);
@@ -115,11 +111,8 @@ pub(super) async fn seeds<D: Drivers>(
 }
 
 /// Removes the files of an alloc that has ended, except a layer that a successor may need. The agent's sweep removes that.
-pub(super) async fn clear<D: Drivers>(
-    home: &AllocContext<D>,
-    assignment: &Assignment,
-) -> Result<(), VolumeError> {
-    let scratch = home.drivers.scratch();
+pub(super) async fn clear(home: &AllocContext, assignment: &Assignment) -> Result<(), VolumeError> {
+    let scratch = &*home.drivers.scratch;
     // This node's state may lag behind the leader's order. It then shows the alloc as wanted, or not at all.
     let cluster = home.cluster.borrow().clone();
     let is_needed = cluster

@@ -28,12 +28,11 @@ use mill_alloc::{
     Timer as LifeTimer, TimerKind,
 };
 use mill_control::node::StartAlloc;
-use mill_drivers::clock::Clock as _;
-use mill_drivers::containers::{self, ContainerError, Containers as _, Oom, Signal};
+use mill_drivers::containers::{self, ContainerError, Oom, Signal};
 use mill_drivers::error_chain;
 use mill_drivers::images::BuildCaches;
 use mill_drivers::node_drivers::Drivers;
-use mill_drivers::records::{Records as _, RecordsError, StoredRecord};
+use mill_drivers::records::{RecordsError, StoredRecord};
 use mill_model::{AllocId, Failure, Incarnation, NodeName};
 use serde_json::{Value, json};
 use strum::IntoStaticStr;
@@ -88,10 +87,10 @@ pub enum Msg {
 }
 
 /// Context that all allocs of a node share.
-#[derive(Debug, Clone)]
-pub struct AllocContext<D> {
+#[derive(Clone)]
+pub struct AllocContext {
     /// The node's hands.
-    pub drivers: D,
+    pub drivers: Drivers,
     /// The node's name.
     pub node: NodeName,
     /// Address at which mapped ports are reached.
@@ -119,16 +118,16 @@ pub struct AllocContext<D> {
     pub oom_kills: watch::Receiver<Arc<ContainerOomKills>>,
 }
 
-#[derive(Debug, Clone)]
-pub struct Args<D> {
-    pub home: AllocContext<D>,
+#[derive(Clone)]
+pub struct Args {
+    pub home: AllocContext,
     pub begin: StartAlloc,
     pub agent: Address<agent::Msg>,
     pub images: Address<images::Msg>,
 }
 
-pub struct Alloc<D> {
-    home: AllocContext<D>,
+pub struct Alloc {
+    home: AllocContext,
     agent: Address<agent::Msg>,
     images: Address<images::Msg>,
     life: AllocStateMachine,
@@ -149,11 +148,11 @@ pub struct Alloc<D> {
     look_again: Option<TimerHandle>,
 }
 
-impl<D: Drivers> Actor for Alloc<D> {
+impl Actor for Alloc {
     type Msg = Msg;
-    type Args = Args<D>;
+    type Args = Args;
 
-    async fn start(ctx: &ActorContext<Self>, args: Args<D>) -> Result<Self, Crash> {
+    async fn start(ctx: &ActorContext<Self>, args: Args) -> Result<Self, Crash> {
         let (life, is_recorded) = revive(ctx, &args).await?;
         let Args { home, agent, images, .. } = args;
         let alloc = life.status().id.clone();
@@ -235,18 +234,15 @@ impl<D: Drivers> Actor for Alloc<D> {
 }
 
 /// The life that the record tells of, else one that begins; and whether there is a record.
-async fn revive<D: Drivers>(
-    ctx: &ActorContext<Alloc<D>>,
-    args: &Args<D>,
-) -> Result<(AllocStateMachine, bool), Crash> {
+async fn revive(ctx: &ActorContext<Alloc>, args: &Args) -> Result<(AllocStateMachine, bool), Crash> {
     let alloc = &args.begin.assignment.alloc;
-    let (timings, now) = (Arc::clone(ctx.timings()), args.home.drivers.clock().now());
-    let kept = args.home.drivers.records().read(alloc).await.transpose();
+    let (timings, now) = (Arc::clone(ctx.timings()), args.home.drivers.clock.now());
+    let kept = args.home.drivers.records.read(alloc).await.transpose();
     let anew = |timings| {
         let StartAlloc { assignment, ports, loopback, heard } = args.begin.clone();
         AllocStateMachine::new(assignment, ports, heard, timings, now).with_loopback(loopback)
     };
-    let boot = args.home.drivers.containers().boot();
+    let boot = args.home.drivers.containers.boot();
     match kept.map(read_record).transpose() {
         Ok(Some(record)) => Ok((AllocStateMachine::restore(record, timings, now).with_boot(boot), true)),
         Ok(None) => Ok((anew(timings).with_boot(boot), false)),
@@ -282,13 +278,13 @@ pub(crate) fn read_record(kept: Result<StoredRecord, RecordsError>) -> Result<Re
     }
 }
 
-impl<D: Drivers> Alloc<D> {
+impl Alloc {
     fn alloc(&self) -> &AllocId {
         &self.life.status().id
     }
 
     fn look(&mut self, ctx: &ActorContext<Self>) {
-        let (containers, alloc) = (self.home.drivers.containers().clone(), self.alloc().clone());
+        let (containers, alloc) = (self.home.drivers.containers.clone(), self.alloc().clone());
         let look = ctx.spawn_task("look", async move { containers.list(&alloc).await }, Msg::Looked);
         self.tasks.insert("look", look);
     }
@@ -331,7 +327,7 @@ impl<D: Drivers> Alloc<D> {
         let mut input = Some(input);
         // A deed that fails at once is an input in its turn; no effect of it fails at once again.
         while let Some(next) = input.take() {
-            let effects = self.life.step(self.home.drivers.clock().now(), next);
+            let effects = self.life.step(self.home.drivers.clock.now(), next);
             input = self.run_effects(ctx, effects).await?;
         }
         if self.life.is_halted()

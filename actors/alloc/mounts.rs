@@ -8,8 +8,7 @@ use mill_control::node::storage::{are_created, local_volumes, required_data};
 use mill_drivers::bind_source::BindSource;
 use mill_drivers::containers::{Mount, MountOwner};
 use mill_drivers::node_drivers::Drivers;
-use mill_drivers::seal::Seal as _;
-use mill_drivers::volumes::{EphemeralVolumes, MountedVolume, VolumeError, Volumes as _, WriterStart};
+use mill_drivers::volumes::{EphemeralVolumes, MountedVolume, VolumeError, WriterStart};
 use mill_model::spec::{VolumeKind, VolumeMount};
 use mill_model::volume::file_server;
 use mill_model::{Timings, VolumeId};
@@ -21,11 +20,7 @@ use super::layer::{is_part_of_layer, temporary_volumes};
 use crate::volumes::require_data;
 
 /// Waits until it is known whether the alloc's volumes have failed over.
-pub(super) async fn until_confirmed<D: Drivers>(
-    home: &AllocContext<D>,
-    assignment: &Assignment,
-    timings: &Timings,
-) {
+pub(super) async fn until_confirmed(home: &AllocContext, assignment: &Assignment, timings: &Timings) {
     let is_pending = |id: VolumeId| {
         let cluster = home.cluster.borrow();
         // The state may not be loaded yet.
@@ -38,15 +33,15 @@ pub(super) async fn until_confirmed<D: Drivers>(
 
 /// Waits until the node has the alloc's volumes, and can open its secrets. After a reboot that takes a while, and is
 /// no failure of the alloc.
-pub(super) async fn until_ready<D: Drivers>(
-    home: &AllocContext<D>,
+pub(super) async fn until_ready(
+    home: &AllocContext,
     assignment: &Assignment,
     timings: &Timings,
 ) -> Result<(), LaunchError> {
     let has_disk = |mount: &VolumeMount| {
         let id = VolumeId::new(&assignment.workload.project, &mount.name);
         // In this order: a state that has given the volume back to this node has ended its earlier users.
-        home.drivers.volumes().disks().get(&id) == Some(&true)
+        home.drivers.volumes.disks().get(&id) == Some(&true)
             && home.cluster.borrow().allocs.get(&assignment.alloc).is_some_and(|alloc| alloc.is_live())
     };
     let container = &assignment.container;
@@ -54,7 +49,7 @@ pub(super) async fn until_ready<D: Drivers>(
     let has_restored_directory =
         assignment.stamps.keys().any(|name| container.volumes.iter().all(|it| it.name != *name));
     let mut changes = home.cluster.clone();
-    while !container.pins.is_empty() && home.drivers.seal().is_sealed()
+    while !container.pins.is_empty() && home.drivers.seal.is_sealed()
         || has_restored_directory && !home.cluster.borrow().allocs.contains_key(&assignment.alloc)
         || !are_created(&changes.borrow_and_update(), assignment)
         || !container.cloud_volumes().all(has_disk)
@@ -73,25 +68,22 @@ pub(super) async fn until_ready<D: Drivers>(
 }
 
 /// Fails if one of the alloc's volumes or directories is missing.
-pub(super) async fn check_data<D: Drivers>(
-    home: &AllocContext<D>,
-    assignment: &Assignment,
-) -> Result<(), LaunchError> {
+pub(super) async fn check_data(home: &AllocContext, assignment: &Assignment) -> Result<(), LaunchError> {
     let cluster = Arc::clone(&home.cluster.borrow());
     for id in required_data(&cluster, assignment, &home.node) {
-        let checked = require_data(home.drivers.volumes(), &cluster, &id).await;
+        let checked = require_data(&*home.drivers.volumes, &cluster, &id).await;
         checked.map_err(|source| LaunchError::Volume { name: id.name.to_string(), source })?;
     }
     Ok(())
 }
 
 /// Installs the restored data of the alloc's directories. The caller keeps the result until the container runs.
-pub(super) async fn prepare_directories<D: Drivers>(
-    home: &AllocContext<D>,
+pub(super) async fn prepare_directories(
+    home: &AllocContext,
     assignment: &Assignment,
 ) -> Result<Vec<WriterStart>, LaunchError> {
     let cluster = Arc::clone(&home.cluster.borrow());
-    let volumes = home.drivers.volumes();
+    let volumes = &*home.drivers.volumes;
     let mut starts = vec![];
     for (id, volume, may_write) in
         cluster.directories_on(&assignment.workload.project, &assignment.container, Some(&home.node))
@@ -110,8 +102,8 @@ pub(super) async fn prepare_directories<D: Drivers>(
 }
 
 /// Returns the mounts, and the persistent volumes among them, which are to be kept until the container runs.
-pub(super) async fn mounts<D: Drivers>(
-    drivers: &D,
+pub(super) async fn mounts(
+    drivers: &Drivers,
     assignment: &Assignment,
     timings: &Timings,
 ) -> Result<(Vec<Mount>, Vec<(MountedVolume, Option<WriterStart>)>), LaunchError> {
@@ -121,7 +113,7 @@ pub(super) async fn mounts<D: Drivers>(
     let mut persistent = vec![];
     for volume in &assignment.container.volumes {
         let failed = |source| LaunchError::Volume { name: volume.name.to_string(), source };
-        let (alloc, scratch) = (&assignment.alloc, drivers.scratch());
+        let (alloc, scratch) = (&assignment.alloc, &*drivers.scratch);
         let source = match &volume.kind {
             VolumeKind::Ephemeral { size } => {
                 let owner = if is_part_of_layer(volume) { assignment.layer_owner() } else { alloc };
@@ -130,10 +122,10 @@ pub(super) async fn mounts<D: Drivers>(
             VolumeKind::Persistent { size } => {
                 let id = VolumeId::new(&assignment.workload.project, &volume.name);
                 let stamp = assignment.stamps.get(&volume.name).copied();
-                let start = (!volume.read_only).then(|| drivers.volumes().begin_writer_start(&id));
+                let start = (!volume.read_only).then(|| drivers.volumes.begin_writer_start(&id));
                 let mounted = match volume.cloud {
-                    true => drivers.volumes().mount_on_disk(&id, stamp).await,
-                    false => drivers.volumes().mount(&id, stamp, *size).await,
+                    true => drivers.volumes.mount_on_disk(&id, stamp).await,
+                    false => drivers.volumes.mount(&id, stamp, *size).await,
                 };
                 persistent.push_mut((mounted.map_err(failed)?, start)).0.path.clone()
             }
@@ -163,7 +155,7 @@ pub(super) async fn mounts<D: Drivers>(
 
 /// Asks a file server whether it answers.
 pub(crate) async fn ping(
-    scratch: &impl EphemeralVolumes,
+    scratch: &dyn EphemeralVolumes,
     server: &str,
     timings: &Timings,
 ) -> Result<(), VolumeError> {

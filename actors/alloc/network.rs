@@ -5,7 +5,6 @@ use std::net::{IpAddr, Ipv4Addr};
 use mill_alloc::{Assignment, Input};
 use mill_drivers::datapath::{Attachment, Mapping};
 use mill_drivers::host::resolvers::Resolver;
-use mill_drivers::node_drivers::Drivers;
 use mill_model::spec::NetworkMode;
 use mill_model::{ContainerName, Incarnation, Timings};
 use tokio::time::timeout;
@@ -29,8 +28,8 @@ pub(super) struct ContainerNetwork {
 }
 
 impl ContainerNetwork {
-    pub(super) fn of<D>(
-        home: &AllocContext<D>,
+    pub(super) fn of(
+        home: &AllocContext,
         assignment: &Assignment,
         mapping: Option<Mapping>,
         owner: Option<ContainerName>,
@@ -64,15 +63,15 @@ impl ContainerNetwork {
     }
 }
 
-impl<D: Drivers> Alloc<D> {
+impl Alloc {
     /// Has a sidecar restarted when its owner has been.
     pub(super) fn follow_owner(&mut self, ctx: &ActorContext<Self>, incarnation: Incarnation) {
         let assignment = self.life.assignment();
         let Some(owner) = assignment.network_of.clone().filter(|_| !assignment.is_task()) else { return };
         let name = ContainerName { alloc: assignment.alloc.clone(), incarnation };
-        let (containers, timings) = (self.home.drivers.containers().clone(), ctx.timings().clone());
+        let (containers, timings) = (self.home.drivers.containers.clone(), ctx.timings().clone());
         let follow = async move {
-            sidecar::until_separated(&containers, &name, &owner, &timings).await;
+            sidecar::until_separated(&*containers, &name, &owner, &timings).await;
             Input::NetworkReplaced { incarnation }
         };
         self.tasks.insert("owner", ctx.spawn_task("owner", follow, Msg::Came));
@@ -80,12 +79,12 @@ impl<D: Drivers> Alloc<D> {
 }
 
 /// Waits until a sidecar's owner runs, and returns its container.
-pub(super) async fn until_owner_runs<D: Drivers>(
-    home: &AllocContext<D>,
+pub(super) async fn until_owner_runs(
+    home: &AllocContext,
     assignment: &Assignment,
     timings: &Timings,
 ) -> Option<ContainerName> {
-    let running = sidecar::running(home.drivers.containers(), assignment.network_of.as_ref()?, timings);
+    let running = sidecar::running(&*home.drivers.containers, assignment.network_of.as_ref()?, timings);
     // The leader stops a service whose owner has ended, but no task.
     if assignment.is_task() {
         timeout(timings.runtime_deadline, running).await.ok()
@@ -95,7 +94,7 @@ pub(super) async fn until_owner_runs<D: Drivers>(
 }
 
 /// Waits until the node's kernel and name server know a container in private mode. Its first connections would fail otherwise.
-pub(super) async fn until_known<D>(home: &AllocContext<D>, assignment: &Assignment, timings: &Timings) {
+pub(super) async fn until_known(home: &AllocContext, assignment: &Assignment, timings: &Timings) {
     let Some(address) = assignment.container_address else { return };
     let mut known = home.known_addresses.clone();
     if timeout(timings.ask_deadline, known.wait_for(|all| all.contains(&address))).await.is_err() {

@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 /// Waits until an alloc has a running container, and returns that.
 pub(super) async fn running(
-    containers: &impl Containers,
+    containers: &dyn Containers,
     alloc: &AllocId,
     timings: &Timings,
 ) -> ContainerName {
@@ -30,7 +30,7 @@ pub(super) async fn running(
 
 /// Returns when the owner runs in another network namespace than the sidecar.
 pub(super) async fn until_separated(
-    containers: &impl Containers,
+    containers: &dyn Containers,
     sidecar: &ContainerName,
     owner: &AllocId,
     timings: &Timings,

@@ -17,7 +17,7 @@ use super::start_limiter::StartPermit;
 pub(super) async fn overdue(
     usual: Duration,
     permit: &StartPermit,
-    containers: &impl Containers,
+    containers: &dyn Containers,
     stopping: &CancellationToken,
     timings: &Timings,
 ) -> Failure {

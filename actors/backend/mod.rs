@@ -4,8 +4,9 @@
 mod member;
 
 use std::collections::BTreeMap;
-use std::future::Future;
+use std::sync::Arc;
 
+use async_trait::async_trait;
 use mill_api::ApiError;
 use mill_api::daemon::{InitRequest, Initialized};
 use mill_api::doctor::Finding;
@@ -13,20 +14,14 @@ use mill_api::join::{JoinCluster, JoinedCluster};
 use mill_api::pulling::{Layer, Pulling};
 use mill_api::recovery::{Restoration, RestoreRequest};
 use mill_api::top::DiskSpace;
-use mill_drivers::cloud::Cloud;
-use mill_drivers::containers::Containers;
 use mill_drivers::datapath::{InputRules, PathReport, PathTargets};
-use mill_drivers::images::{self, Images, Progress};
+use mill_drivers::images::{self, Progress};
 use mill_drivers::ingress::PortOutcome;
 use mill_drivers::logs::Logs;
 use mill_drivers::mesh::Peers;
 use mill_drivers::node_directory::ClusterKeys;
-use mill_drivers::notify::Notifier;
-use mill_drivers::seal::Seal;
-use mill_drivers::ship::Shipper;
-use mill_drivers::sockets::Sockets;
-use mill_drivers::store::Stores;
-use mill_drivers::volumes::{VolumeStatus, Volumes};
+use mill_drivers::node_drivers::Drivers;
+use mill_drivers::volumes::VolumeStatus;
 use mill_fsm::Command;
 use mill_model::isolation::RefusedAttempts;
 use mill_model::traffic::{IngressTraffic, RequestSpan};
@@ -69,44 +64,12 @@ pub struct DiskUse {
 }
 
 /// The node behind the API.
-pub trait Backend: Clone + Send + Sync + 'static {
-    /// Its images: asked what tags mean.
-    type Images: Images;
-    /// The output of its containers.
-    type Logs: Logs;
-    /// Type that seals and opens secrets.
-    type Seal: Seal;
-    /// Its containers: programs are run in them.
-    type Containers: Containers;
-    /// Sockets of the machine.
-    type Sockets: Sockets;
-    type Volumes: Volumes;
-    type Stores: Stores;
-    type Cloud: Cloud;
-    type Notifier: Notifier;
-    type Shipper: Shipper;
+#[async_trait]
+pub trait Backend: Send + Sync + 'static {
+    fn drivers(&self) -> &Drivers;
 
-    fn images(&self) -> &Self::Images;
-
-    /// The output of its containers.
-    fn logs(&self) -> &Self::Logs;
-
-    /// Type that seals and opens secrets.
-    fn seal(&self) -> &Self::Seal;
-
-    fn containers(&self) -> &Self::Containers;
-
-    fn sockets(&self) -> &Self::Sockets;
-
-    fn volumes(&self) -> &Self::Volumes;
-
-    fn stores(&self) -> &Self::Stores;
-
-    fn cloud(&self) -> &Self::Cloud;
-
-    fn notifier(&self) -> &Self::Notifier;
-
-    fn shipper(&self) -> &Self::Shipper;
+    /// Returns the output of the node's containers.
+    fn logs(&self) -> &Arc<dyn Logs>;
 
     fn volume_progress(&self) -> &VolumeProgress;
 
@@ -119,40 +82,40 @@ pub trait Backend: Clone + Send + Sync + 'static {
     fn draw(&self, bytes: &mut [u8]) -> Result<(), ApiError>;
 
     /// Makes a CA that may become the cluster's; what makes it that. The present one is trusted until then.
-    fn next_ca(&self, until: Timestamp) -> impl Future<Output = Result<Command, ApiError>> + Send;
+    async fn next_ca(&self, until: Timestamp) -> Result<Command, ApiError>;
 
     /// Returns the traffic that the node's ingress has answered.
-    fn traffic(&self) -> impl Future<Output = Result<IngressTraffic, ApiError>> + Send;
+    async fn traffic(&self) -> Result<IngressTraffic, ApiError>;
 
     /// Returns the ports that the node's ingress has opened or failed to open.
-    fn ports(&self) -> impl Future<Output = Result<Vec<PortOutcome>, ApiError>> + Send;
+    async fn ports(&self) -> Result<Vec<PortOutcome>, ApiError>;
 
     /// Takes the spans that the ingress has. A plane that is away has none.
-    fn take_spans(&self) -> impl Future<Output = Vec<RequestSpan>> + Send;
+    async fn take_spans(&self) -> Vec<RequestSpan>;
 
     /// Returns what the plane has counted, in the text format of Prometheus.
-    fn plane_metrics(&self) -> impl Future<Output = Result<String, ApiError>> + Send;
+    async fn plane_metrics(&self) -> Result<String, ApiError>;
 
     /// Returns the attempts of the node's containers to reach one of these workloads that its kernel has refused.
-    fn refusals(&self, known: Vec<Workload>) -> impl Future<Output = Vec<RefusedAttempts>> + Send;
+    async fn refusals(&self, known: Vec<Workload>) -> Vec<RefusedAttempts>;
 
     /// Tries the paths of the container network. `None`: this node has no part in one.
-    fn probe_paths(&self, targets: PathTargets) -> impl Future<Output = Option<PathReport>> + Send;
+    async fn probe_paths(&self, targets: PathTargets) -> Option<PathReport>;
 
     /// Reads the node's iptables rules, if they deny incoming packets by default.
-    fn input_rules(&self) -> impl Future<Output = Option<InputRules>> + Send;
+    async fn input_rules(&self) -> Option<InputRules>;
 
     /// Reports changes of the node's interfaces and firewall rules.
     fn network_changes(&self) -> tokio::sync::watch::Receiver<()>;
 
     /// Lists the networks that the node has routes to, without Mill's own.
-    fn routed_networks(&self) -> impl Future<Output = Vec<Ipv4Net>> + Send;
+    async fn routed_networks(&self) -> Vec<Ipv4Net>;
 
     /// Returns the disk use of the node and of its allocs.
-    fn disk_use(&self) -> impl Future<Output = DiskUse> + Send;
+    async fn disk_use(&self) -> DiskUse;
 
     /// Returns the size and use of a persistent volume, if the node has its data.
-    fn volume_status(&self, volume: &VolumeId) -> impl Future<Output = Option<VolumeStatus>> + Send;
+    async fn volume_status(&self, volume: &VolumeId) -> Option<VolumeStatus>;
 
     fn now(&self) -> Timestamp;
 
@@ -160,13 +123,13 @@ pub trait Backend: Clone + Send + Sync + 'static {
     fn moment(&self) -> LocalStatus;
 
     /// Makes a new cluster of this node. Answers when the node is a member.
-    fn init(&self, request: InitRequest) -> impl Future<Output = Result<Initialized, ApiError>> + Send;
+    async fn init(&self, request: InitRequest) -> Result<Initialized, ApiError>;
 
     /// Has this node join a cluster. Answers when the node is a member.
-    fn join(&self, request: JoinCluster) -> impl Future<Output = Result<JoinedCluster, ApiError>> + Send;
+    async fn join(&self, request: JoinCluster) -> Result<JoinedCluster, ApiError>;
 
     /// Makes a cluster of this node, with the state of a backup.
-    fn restore(&self, request: RestoreRequest) -> impl Future<Output = Result<Restoration, ApiError>> + Send;
+    async fn restore(&self, request: RestoreRequest) -> Result<Restoration, ApiError>;
 
     /// Returns the keys that every node of the cluster has, for a node that is being admitted.
     ///
@@ -175,19 +138,19 @@ pub trait Backend: Clone + Send + Sync + 'static {
     fn shared(&self) -> Result<ClusterKeys, ApiError>;
 
     /// This node's end of the mesh and how it goes with the others; `None`: there is none.
-    fn mesh(&self) -> impl Future<Output = Result<Option<(mesh::MeshStatus, Peers)>, ApiError>> + Send;
+    async fn mesh(&self) -> Result<Option<(mesh::MeshStatus, Peers)>, ApiError>;
 
     /// Looks at the machine.
-    fn doctor(&self) -> impl Future<Output = Vec<Finding>> + Send;
+    async fn doctor(&self) -> Vec<Finding>;
 
     /// The daemon's own tree; `None` until it is up.
     fn daemon_actors(&self) -> Option<Introspect>;
 
     /// The plane's tree.
-    fn plane_actors(&self) -> impl Future<Output = Result<ActorInfo, ApiError>> + Send;
+    async fn plane_actors(&self) -> Result<ActorInfo, ApiError>;
 
     /// Has an actor of the plane started again.
-    fn restart_plane_actor(&self, path: &str) -> impl Future<Output = Result<(), ApiError>> + Send;
+    async fn restart_plane_actor(&self, path: &str) -> Result<(), ApiError>;
 
     /// The plane's process; `None`: it wasn't found.
     fn plane_pid(&self) -> Option<u32>;

@@ -6,9 +6,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use mill_drivers::images::BlobStore;
-use mill_drivers::node_drivers::NodeDrivers;
 use mill_drivers::off_thread;
-use mill_drivers::store::{self, SaveSource, StoreTask, Stores};
+use mill_drivers::store::{self, SaveSource, StoreTask};
 use mill_model::ImageId;
 use mill_model::backup::{Snapshot, Subject};
 
@@ -17,11 +16,7 @@ use crate::images::ImageCopies;
 use crate::kit::Crash;
 use crate::member::MemberContext;
 
-pub(crate) async fn save<O: NodeDrivers>(
-    node: &MemberContext<O>,
-    store: &OpenStore<impl Stores>,
-    id: &ImageId,
-) -> Result<(), Crash> {
+pub(crate) async fn save(node: &MemberContext, store: &OpenStore, id: &ImageId) -> Result<(), Crash> {
     let staging = Staging::new(node, "outgoing-image").await?;
     let save = async {
         ImageCopies::of(node).copy_to(id, &staging.blobs).await?;
@@ -38,9 +33,9 @@ pub(crate) async fn save<O: NodeDrivers>(
     saved.map(drop)
 }
 
-pub(crate) async fn restore<O: NodeDrivers>(
-    node: &MemberContext<O>,
-    store: &OpenStore<impl Stores>,
+pub(crate) async fn restore(
+    node: &MemberContext,
+    store: &OpenStore,
     id: &ImageId,
     snapshot: &Snapshot,
 ) -> Result<(), Crash> {
@@ -65,7 +60,7 @@ struct Staging {
 }
 
 impl Staging {
-    async fn new<O: NodeDrivers>(node: &MemberContext<O>, name: &str) -> std::io::Result<Self> {
+    async fn new(node: &MemberContext, name: &str) -> std::io::Result<Self> {
         let directory = node.home.path().join(store::DIRECTORY).join(name);
         let staging = Self { blobs: BlobStore::in_directory(&directory), directory };
         staging.clear().await?;

@@ -55,16 +55,16 @@ pub struct BackupPlan {
 pub type OnDisk<T> = Arc<dyn Fn() -> BoxFuture<'static, T> + Send + Sync>;
 
 #[derive(Clone)]
-pub struct Args<C> {
+pub struct Args {
     pub plan: BackupPlan,
-    pub clock: C,
+    pub clock: Arc<dyn Clock>,
     pub published: PublishedState,
     /// Channel that says why the last backup failed. `None` if it didn't.
     pub trouble: watch::Sender<Option<String>>,
 }
 
-pub struct Backups<C> {
-    args: Args<C>,
+pub struct Backups {
+    args: Args,
     /// `None` if the schedule names no further time.
     due: Option<Timestamp>,
     writing: Option<TaskHandle>,
@@ -72,11 +72,11 @@ pub struct Backups<C> {
     _finding: TaskHandle,
 }
 
-impl<C: Clock + Clone> Actor for Backups<C> {
+impl Actor for Backups {
     type Msg = Msg;
-    type Args = Args<C>;
+    type Args = Args;
 
-    async fn start(ctx: &ActorContext<Self>, args: Args<C>) -> Result<Self, Crash> {
+    async fn start(ctx: &ActorContext<Self>, args: Args) -> Result<Self, Crash> {
         let finding = ctx.spawn_task("find", (args.plan.newest)(), Msg::Found);
         Ok(Self { args, due: None, writing: None, timer: None, _finding: finding })
     }
@@ -106,7 +106,7 @@ impl<C: Clock + Clone> Actor for Backups<C> {
     }
 }
 
-impl<C: Clock + Clone> Backups<C> {
+impl Backups {
     fn look(&mut self, ctx: &ActorContext<Self>) {
         let is_due = self.due.is_some_and(|due| due <= self.args.clock.now());
         if is_due && self.args.published.cluster.borrow().is_bootstrapped() {

@@ -17,15 +17,19 @@ use mill_fsm::{Cluster, DataRefusal};
 use mill_model::{NodeName, SecretBox, Timestamp};
 use tracing::warn;
 
-pub(crate) struct OpenStore<S> {
-    driver: S,
+pub(crate) struct OpenStore {
+    driver: Arc<dyn Stores>,
     pub(crate) access: StoreAccess,
     pub(crate) retry_time: Duration,
     series: String,
 }
 
-impl<S: Stores> OpenStore<S> {
-    pub(crate) fn of(cluster: &Cluster, driver: &S, seal: &impl Seal) -> Result<Self, StoreError> {
+impl OpenStore {
+    pub(crate) fn of(
+        cluster: &Cluster,
+        driver: &Arc<dyn Stores>,
+        seal: &dyn Seal,
+    ) -> Result<Self, StoreError> {
         let store = cluster.backup_store.as_ref().ok_or_else(|| StoreError::failed(DataRefusal::NoStore))?;
         let unusable = |why: String| StoreError::failed(format_args!("the store's key can't be used: {why}"));
         let json =
@@ -33,7 +37,12 @@ impl<S: Stores> OpenStore<S> {
         let access: StoreAccess =
             serde_json::from_slice(json.expose()).map_err(|_| unusable("it is damaged".to_owned()))?;
         let access = StoreAccess { is_read_only: cluster.is_rehearsal, ..access };
-        Ok(Self { driver: driver.clone(), access, retry_time: JOB_RETRY_TIME, series: store.series.clone() })
+        Ok(Self {
+            driver: Arc::clone(driver),
+            access,
+            retry_time: JOB_RETRY_TIME,
+            series: store.series.clone(),
+        })
     }
 
     pub(crate) async fn run(&self, task: StoreTask, done: Arc<AtomicU64>) -> Result<StoreAnswer, StoreError> {

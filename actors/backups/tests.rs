@@ -1,7 +1,7 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
-use mill_drivers::node_drivers::{Drivers as _, Fakes};
+use mill_drivers::fakes::Fakes;
 use mill_model::{Networks, Timings};
 
 use super::*;
@@ -10,7 +10,7 @@ use crate::kit::ActorTree;
 
 #[tokio::test(start_paused = true)]
 async fn backups_are_written_at_once_then_on_schedule_and_again_after_a_failure() {
-    let clock = Fakes::default().clock().clone();
+    let clock = Fakes::default().drivers().clock;
     let (written, fails) = (Arc::new(Mutex::new(vec![])), Arc::new(Mutex::new(false)));
     let (log, broken, wall) = (Arc::clone(&written), Arc::clone(&fails), clock.clone());
     let write = move || -> BoxFuture<'static, Result<(), String>> {
@@ -30,7 +30,7 @@ async fn backups_are_written_at_once_then_on_schedule_and_again_after_a_failure(
     let (published, trouble) = (PublishedState::default(), watch::Sender::new(None));
     let args = Args { plan, clock: clock.clone(), published: published.clone(), trouble: trouble.clone() };
     let timings = Arc::new(Timings::default());
-    let tree = ActorTree::start::<Backups<_>>("backups", args.clone(), Arc::clone(&timings)).await.unwrap();
+    let tree = ActorTree::start::<Backups>("backups", args.clone(), Arc::clone(&timings)).await.unwrap();
     let count = || written.lock().unwrap().len();
 
     tokio::time::sleep(Duration::from_secs(600)).await;
@@ -49,7 +49,7 @@ async fn backups_are_written_at_once_then_on_schedule_and_again_after_a_failure(
 
     // A daemon that starts again goes by what is there.
     drop(tree);
-    let _tree = ActorTree::start::<Backups<_>>("backups", args, Arc::clone(&timings)).await.unwrap();
+    let _tree = ActorTree::start::<Backups>("backups", args, Arc::clone(&timings)).await.unwrap();
     tokio::time::sleep(timings.backup_look).await;
     assert_eq!(count(), 3);
 }
@@ -69,9 +69,9 @@ async fn disk_that_does_not_answer_is_reported_and_asked_only_once() {
     };
     let (published, trouble) = (PublishedState::default(), watch::Sender::new(None));
     published.cluster.send_replace(Arc::new(cluster(1, Networks::default())));
-    let clock = Fakes::default().clock().clone();
+    let clock = Fakes::default().drivers().clock;
     let args = Args { plan, clock, published, trouble: trouble.clone() };
-    let _tree = ActorTree::start::<Backups<_>>("backups", args, Arc::default()).await.unwrap();
+    let _tree = ActorTree::start::<Backups>("backups", args, Arc::default()).await.unwrap();
     trouble.subscribe().wait_for(Option::is_some).await.unwrap();
     tokio::time::sleep(Duration::from_secs(3600)).await;
     assert_eq!(*asked.lock().unwrap(), 1);

@@ -16,13 +16,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mill_control::certificates::{failure, next, scheduled, watched};
-use mill_drivers::acme::{Acme, AcmeError, CertificateRequest, NewAccount, NewCertificate};
-use mill_drivers::clock::Clock as _;
+use mill_drivers::acme::{AcmeError, CertificateRequest, NewAccount, NewCertificate};
 use mill_drivers::error_chain;
 use mill_drivers::ingress;
-use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
-use mill_drivers::random::Random as _;
-use mill_drivers::seal::{Seal, SealError};
+use mill_drivers::node_drivers::NodeDrivers;
+use mill_drivers::seal::SealError;
 use mill_fsm::certificate::{AcmeAccount, ExternalKey, FinishedOrder, IssuedCertificate, OrderFailure};
 use mill_fsm::{Cluster, Command};
 use mill_model::limits::ORDER_REASON_CHARS_MAX;
@@ -53,32 +51,32 @@ pub enum Msg {
     Asked(Result<(String, Timestamp), TaskPanicked>),
 }
 
-pub struct Args<O> {
-    pub outside: O,
+pub struct Args {
+    pub outside: NodeDrivers,
     pub published: PublishedState,
     pub raft: Address<raft::Msg>,
 }
 
-impl<O: Clone> Clone for Args<O> {
+impl Clone for Args {
     fn clone(&self) -> Self {
         let Self { outside, published, raft } = self;
         Self { outside: outside.clone(), published: published.clone(), raft: raft.clone() }
     }
 }
 
-pub struct Certificates<O> {
-    args: Args<O>,
+pub struct Certificates {
+    args: Args,
     step: Option<TaskHandle>,
     due: Option<TimerHandle>,
     /// Times of the next questions to the issuer, by host.
     questions: BTreeMap<String, Timestamp>,
 }
 
-impl<O: NodeDrivers> Actor for Certificates<O> {
+impl Actor for Certificates {
     type Msg = Msg;
-    type Args = Args<O>;
+    type Args = Args;
 
-    async fn start(ctx: &ActorContext<Self>, args: Args<O>) -> Result<Self, Crash> {
+    async fn start(ctx: &ActorContext<Self>, args: Args) -> Result<Self, Crash> {
         ctx.watch(args.published.cluster.subscribe(), || Msg::Changed);
         let mut state = Self { args, step: None, due: None, questions: BTreeMap::new() };
         state.look(ctx);
@@ -106,17 +104,17 @@ impl<O: NodeDrivers> Actor for Certificates<O> {
     }
 }
 
-impl<O: NodeDrivers> Certificates<O> {
+impl Certificates {
     fn look(&mut self, ctx: &ActorContext<Self>) {
         if self.step.is_some() {
             return;
         }
         let cluster = Arc::clone(&self.args.published.cluster.borrow());
-        let now = self.args.outside.drivers().clock().now();
+        let now = self.args.outside.drivers.clock.now();
         self.due = None;
         let Some((due, host)) = next(&cluster) else { return };
         // An order would fail, and the next one wait for long.
-        if self.args.outside.drivers().seal().is_sealed() {
+        if self.args.outside.drivers.seal.is_sealed() {
             self.due = Some(ctx.send_after(ctx.timings().leader_round, Msg::Due));
             return;
         }
@@ -162,7 +160,7 @@ impl<O: NodeDrivers> Certificates<O> {
                 Err(error) => {
                     let reason = error_chain(&error);
                     warn!(host, reason, "no certificate; retrying");
-                    let now = args.outside.drivers().clock().now();
+                    let now = args.outside.drivers.clock.now();
                     let failure = failure(&latest, &host, cut(reason, ORDER_REASON_CHARS_MAX), now, &timings);
                     finished(&cluster, &host, Err(failure))
                 }
@@ -193,11 +191,11 @@ enum StepError {
     Seal(#[from] SealError),
 }
 
-impl<O: NodeDrivers> Args<O> {
+impl Args {
     /// Registers an account if the server knows none, else orders a certificate.
     async fn step(&self, cluster: &Cluster, host: &str, deadline: Duration) -> Result<Command, StepError> {
         let (acme, seal, issuer) =
-            (self.outside.acme(), self.outside.drivers().seal(), &cluster.certificates.issuer);
+            (&*self.outside.acme, &*self.outside.drivers.seal, &cluster.certificates.issuer);
         let Some(account) = &cluster.certificates.account else { return self.register(cluster).await };
         let credentials = seal.open(ACCOUNT, &account.sealed)?;
         let replaced = cluster
@@ -238,9 +236,9 @@ impl<O: NodeDrivers> Args<O> {
             return longest;
         };
         let ask = async {
-            let credentials = self.outside.drivers().seal().open(ACCOUNT, &account.sealed)?;
+            let credentials = self.outside.drivers.seal.open(ACCOUNT, &account.sealed)?;
             Ok::<_, StepError>(
-                self.outside.acme().renewal_window(&certificates.issuer, &credentials, &issued.chain).await?,
+                self.outside.acme.renewal_window(&certificates.issuer, &credentials, &issued.chain).await?,
             )
         };
         let window = match ask.await {
@@ -257,7 +255,7 @@ impl<O: NodeDrivers> Args<O> {
         };
         let mut chance = [0; 2];
         // Without randomness it is the beginning of the window.
-        let _ = self.outside.random().fill(&mut chance);
+        let _ = self.outside.random.fill(&mut chance);
         if let Some(at) = scheduled(issued, (window.start, window.end), u16::from_ne_bytes(chance)) {
             let command = Command::ScheduleRenewal { host: host.to_owned(), until: issued.until, at };
             let propose = |reply| raft::Msg::Propose { command, reply };
@@ -269,11 +267,10 @@ impl<O: NodeDrivers> Args<O> {
     }
 
     async fn register(&self, cluster: &Cluster) -> Result<Command, StepError> {
-        let (issuer, seal) = (&cluster.certificates.issuer, self.outside.drivers().seal());
+        let (issuer, seal) = (&cluster.certificates.issuer, &*self.outside.drivers.seal);
         let key = cluster.certificates.external_key.as_ref();
         let key = key.map(|key| seal.open(&ingress::label(ExternalKey::NAME), &key.sealed)).transpose()?;
-        let NewAccount { thumbprint, credentials } =
-            self.outside.acme().register(issuer, key.as_ref()).await?;
+        let NewAccount { thumbprint, credentials } = self.outside.acme.register(issuer, key.as_ref()).await?;
         info!(directory = issuer.directory, "the cluster has a new account for certificates");
         let sealed = seal.seal(ACCOUNT, &credentials)?.into();
         let account = AcmeAccount { thumbprint, sealed };

@@ -16,8 +16,7 @@ mod tests;
 
 use std::time::Duration;
 
-use mill_drivers::containers::Containers as _;
-use mill_drivers::datapath::{Datapath as _, DatapathError, DatapathRepair, Entry};
+use mill_drivers::datapath::{DatapathError, DatapathRepair, Entry};
 use mill_drivers::node_drivers::Drivers;
 use mill_model::ContainerName;
 use serde_json::{Value, json};
@@ -47,14 +46,14 @@ pub struct DatapathReport {
     removed: Vec<ContainerName>,
 }
 
-#[derive(Debug, Clone)]
-pub struct Args<D> {
+#[derive(Clone)]
+pub struct Args {
     /// The node's hands.
-    pub drivers: D,
+    pub drivers: Drivers,
 }
 
-pub struct Datapath<D> {
-    drivers: D,
+pub struct Datapath {
+    drivers: Drivers,
     /// As of the last look; `None` before the first.
     entries: Option<usize>,
     /// Things put right so far.
@@ -65,11 +64,11 @@ pub struct Datapath<D> {
     due: Option<TimerHandle>,
 }
 
-impl<D: Drivers> Actor for Datapath<D> {
+impl Actor for Datapath {
     type Msg = Msg;
-    type Args = Args<D>;
+    type Args = Args;
 
-    async fn start(ctx: &ActorContext<Self>, args: Args<D>) -> Result<Self, Crash> {
+    async fn start(ctx: &ActorContext<Self>, args: Args) -> Result<Self, Crash> {
         let looking = look(ctx, &args.drivers);
         Ok(Self {
             drivers: args.drivers,
@@ -115,29 +114,29 @@ impl<D: Drivers> Actor for Datapath<D> {
     }
 }
 
-fn look<D: Drivers>(ctx: &ActorContext<Datapath<D>>, drivers: &D) -> TaskHandle {
+fn look(ctx: &ActorContext<Datapath>, drivers: &Drivers) -> TaskHandle {
     let drivers = drivers.clone();
     ctx.spawn_task("look", async move { mend(&drivers).await }, Msg::Looked)
 }
 
-async fn follow<D: Drivers>(drivers: &D, every: Duration) -> DatapathError {
+async fn follow(drivers: &Drivers, every: Duration) -> DatapathError {
     tokio::select! {
-        error = drivers.datapath().follow_openings() => error,
-        error = drivers.datapath().follow_docker() => error,
-        error = drivers.datapath().follow_network(every) => error,
+        error = drivers.datapath.follow_openings() => error,
+        error = drivers.datapath.follow_docker() => error,
+        error = drivers.datapath.follow_network(every) => error,
     }
 }
 
 /// Compares the wanted mappings with the kernel's and repairs them. The running containers are listed before the
 /// mappings, because a container that starts in between gets its entry from the task that starts it.
-async fn mend<D: Drivers>(drivers: &D) -> Result<DatapathReport, DatapathError> {
-    let datapath = drivers.datapath();
+async fn mend(drivers: &Drivers) -> Result<DatapathReport, DatapathError> {
+    let datapath = &*drivers.datapath;
     let mended = datapath.reconcile().await?;
     let mut seen = DatapathReport { entries: 0, mended, put: vec![], removed: vec![] };
     if !datapath.mode().is_kernel() {
         return Ok(seen);
     }
-    let wanted = drivers.containers().mapped().await;
+    let wanted = drivers.containers.mapped().await;
     let found = datapath.entries().await?;
     seen.entries = found.len();
     let wanted = match wanted {
@@ -166,7 +165,7 @@ async fn mend<D: Drivers>(drivers: &D) -> Result<DatapathReport, DatapathError> 
     Ok(seen)
 }
 
-impl<D> Datapath<D> {
+impl Datapath {
     /// Takes note of a look; whether anything had to be put right.
     fn looked(&mut self, seen: Result<DatapathReport, DatapathError>) -> bool {
         match seen {

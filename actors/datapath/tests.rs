@@ -3,8 +3,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mill_drivers::containers::{Containers as _, Launch};
+use mill_drivers::datapath::Datapath as _;
 use mill_drivers::datapath::{Mapping, NodeNet};
-use mill_drivers::node_drivers::Fakes;
+use mill_drivers::fakes::Fakes;
 use mill_model::ports::Loopback;
 use mill_model::{Bytes, Millicores, Resources, Timings};
 
@@ -36,9 +37,8 @@ async fn world() -> (Fakes, ActorTree<Msg>) {
     fakes.datapath.settle(NodeNet { address: [10, 0, 0, 1].into(), mesh: None, own: vec![] });
     fakes.containers.start(&launch("web-2222.1", Some(mapping(1)))).await.unwrap();
     fakes.containers.start(&launch("old-2222.1", None)).await.unwrap();
-    let args = Args { drivers: fakes.clone() };
-    let tree =
-        ActorTree::start::<Datapath<Fakes>>("datapath", args, Arc::new(Timings::default())).await.unwrap();
+    let args = Args { drivers: fakes.drivers() };
+    let tree = ActorTree::start::<Datapath>("datapath", args, Arc::new(Timings::default())).await.unwrap();
     (fakes, tree)
 }
 

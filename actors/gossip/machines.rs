@@ -4,14 +4,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use mill_control::leader::probed_allocs;
-use mill_drivers::net::{Datagrams as _, Net};
 use mill_gossip::machine_probes::PORT;
 use mill_model::outage::Reachability;
 use tracing::{debug, info, warn};
 
 use super::Gossip;
 
-impl<N: Net, R> Gossip<N, R> {
+impl Gossip {
     pub(super) async fn probe_machines(&mut self) {
         let cluster = Arc::clone(&self.args.published.known.borrow());
         for (node, probe) in self.probes.step(&self.machine, |node| probed_allocs(&cluster, node)) {

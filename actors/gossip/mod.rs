@@ -18,7 +18,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mill_drivers::net::{Datagrams as _, ListenAddress, Net};
+use mill_drivers::net::{Datagrams, ListenAddress, Net};
 use mill_drivers::random::Random;
 use mill_drivers::seal::{DatagramSeal, SEALING_BYTES};
 use mill_fsm::level::LEVEL;
@@ -53,15 +53,15 @@ pub enum Msg {
 }
 
 #[derive(Clone)]
-pub struct Args<N, R> {
-    pub net: N,
+pub struct Args {
+    pub net: Arc<dyn Net>,
     /// Address at which other nodes reach this node.
     pub at: ListenAddress,
     pub node: NodeId,
     /// Seal for datagrams that only the cluster can open.
     pub seal: watch::Receiver<DatagramSeal>,
     /// Random source for nonces and for the choice of the next node to ask.
-    pub random: R,
+    pub random: Arc<dyn Random>,
     /// The state, which says who belongs to the cluster, and where it is told who of them is down.
     pub published: PublishedState,
     /// Channel that publishes the health of the other nodes.
@@ -110,11 +110,11 @@ pub fn pairs_apart(seen: &PeerMap) -> BTreeSet<(NodeId, NodeId)> {
 }
 
 /// Keeps up with the others.
-pub struct Gossip<N: Net, R> {
-    args: Args<N, R>,
+pub struct Gossip {
+    args: Args,
     machine: Machine,
     probes: MachineProbes,
-    socket: Arc<N::Datagrams>,
+    socket: Arc<dyn Datagrams>,
     begun: Instant,
     /// The time that the machine has asked for, and the timer for it.
     wake: Option<(Duration, TimerHandle)>,
@@ -124,12 +124,12 @@ pub struct Gossip<N: Net, R> {
     _listening: TaskHandle,
 }
 
-impl<N: Net, R: Random + Clone> Actor for Gossip<N, R> {
+impl Actor for Gossip {
     type Msg = Msg;
-    type Args = Args<N, R>;
+    type Args = Args;
 
-    async fn start(ctx: &ActorContext<Self>, args: Args<N, R>) -> Result<Self, Crash> {
-        let socket = Arc::new(args.net.datagrams(args.at).await.map_err(Crash::external)?);
+    async fn start(ctx: &ActorContext<Self>, args: Args) -> Result<Self, Crash> {
+        let socket = args.net.datagrams(args.at).await.map_err(Crash::external)?;
         let (here, ear) = (ctx.address(), Arc::clone(&socket));
         let listen = async move {
             let mut buffer = [0; DATAGRAM_BYTES_MAX + SEALING_BYTES + 1];
@@ -190,7 +190,7 @@ impl<N: Net, R: Random + Clone> Actor for Gossip<N, R> {
     }
 }
 
-impl<N: Net, R: Random + Clone> Gossip<N, R> {
+impl Gossip {
     async fn heard(
         &mut self,
         ctx: &ActorContext<Self>,
@@ -261,7 +261,7 @@ impl<N: Net, R: Random + Clone> Gossip<N, R> {
             debug!(%refused, "gossip is passed over");
         }
         for datagram in datagrams {
-            let sealed = self.args.seal.borrow().seal(&self.args.random, &datagram.bytes)?;
+            let sealed = self.args.seal.borrow().seal(&*self.args.random, &datagram.bytes)?;
             if let Err(error) = self.socket.send(datagram.to, &sealed).await {
                 debug!(to = %datagram.to, %error, "gossip can't be sent");
             }

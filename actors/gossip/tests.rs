@@ -1,6 +1,6 @@
 use std::time::Duration;
 
-use mill_drivers::net::{Credentials, FakeNet, FakeNetwork};
+use mill_drivers::net::{Credentials, FakeNetwork};
 use mill_drivers::random::SeededRandom;
 use mill_drivers::seal::ClusterKey;
 use mill_model::{Networks, Timings};
@@ -11,13 +11,12 @@ use crate::kit::ActorTree;
 
 struct Node {
     tree: Option<ActorTree<Msg>>,
-    args: Args<FakeNet, SeededRandom>,
+    args: Args,
 }
 
 impl Node {
     async fn start(&mut self) {
-        let tree =
-            ActorTree::start::<Gossip<FakeNet, SeededRandom>>("gossip", self.args.clone(), Arc::default());
+        let tree = ActorTree::start::<Gossip>("gossip", self.args.clone(), Arc::default());
         self.tree = Some(tree.await.unwrap());
     }
 }
@@ -36,11 +35,11 @@ async fn nodes(network: &FakeNetwork, count: u64, key: &ClusterKey) -> Vec<Node>
         let published = PublishedState::default();
         published.known.send_replace(Arc::new(cluster(count, Networks::default())));
         let args = Args {
-            net,
+            net: Arc::new(net),
             at: ListenAddress::Advertised(SocketAddr::new(facts(id).advertise, PORT)),
             node: NodeId(id),
             seal: seal(key),
-            random: SeededRandom::new(id),
+            random: Arc::new(SeededRandom::new(id)),
             published,
             seen: watch::Sender::default(),
         };

@@ -47,7 +47,7 @@ use tokio_util::task::TaskTracker;
 pub use transport::internode::{InternodeListener, Service};
 pub use transport::listen::ListenError;
 
-use crate::backend::{Backend, Member};
+use crate::backend::Member;
 use crate::kit::{Actor, ActorContext, Crash, TaskHandle, TaskPanicked};
 use crate::monitor::Observer;
 use server::{Inner, Server};
@@ -65,8 +65,8 @@ pub enum Msg {
 
 /// Arguments with which the API starts.
 #[derive(Clone)]
-pub struct Args<B> {
-    pub observer: Arc<Observer<B>>,
+pub struct Args {
+    pub observer: Arc<Observer>,
     /// Path of the local socket.
     pub socket: PathBuf,
     /// Channel that publishes the address on which TLS is currently listened for.
@@ -76,8 +76,8 @@ pub struct Args<B> {
 }
 
 /// The API over a node that `B` stands for.
-pub struct Http<B> {
-    server: Server<B>,
+pub struct Http {
+    server: Server,
     socket: PathBuf,
     entrance: InternodeListener,
     open: TaskTracker,
@@ -90,11 +90,11 @@ struct Tls {
     config: Arc<ArcSwap<ServerConfig>>,
 }
 
-impl<B: Backend> Actor for Http<B> {
+impl Actor for Http {
     type Msg = Msg;
-    type Args = Args<B>;
+    type Args = Args;
 
-    async fn start(ctx: &ActorContext<Self>, args: Args<B>) -> Result<Self, Crash> {
+    async fn start(ctx: &ActorContext<Self>, args: Args) -> Result<Self, Crash> {
         args.bound.send_replace(None);
         let listener = listen::local(&args.socket).await?;
         let member = args.observer.member.clone();
@@ -141,8 +141,8 @@ impl<B: Backend> Actor for Http<B> {
     }
 }
 
-impl<B: Backend> Http<B> {
-    fn door(&self) -> ConnectionServer<B> {
+impl Http {
+    fn door(&self) -> ConnectionServer {
         let server = self.server.clone();
         ConnectionServer { router: Arc::new(resources::router()), server, open: self.open.clone() }
     }

@@ -16,9 +16,8 @@ use mill_views::View;
 
 use super::caller::Caller;
 use super::server::Server;
-use crate::backend::Backend;
 
-impl<B: Backend> Server<B> {
+impl Server {
     /// Returns the view for answers that show the resource use of allocs. If another node asks, the view has only
     /// this node's own data.
     pub(super) async fn whole_view<'a>(&'a self, cluster: &'a Cluster, caller: &Caller) -> View<'a> {

@@ -23,8 +23,8 @@ use super::caller::Caller;
 use super::server::Server;
 
 /// A request that has passed the access check.
-pub(super) struct Call<B> {
-    pub(super) server: Server<B>,
+pub(super) struct Call {
+    pub(super) server: Server,
     pub(super) caller: Caller,
     /// The state, as far as the caller may see it.
     pub(super) cluster: Arc<Cluster>,
@@ -57,18 +57,18 @@ impl<A, T> Reply<Messages<A, T>> for Response {
 }
 
 /// A function that handles a route with the names `P` and the input `I`. `Form` says which of them it takes.
-pub(super) trait Handler<B, P, I, R, Form>: Send + Sync + 'static {
-    fn handle(&self, call: Call<B>, names: P, input: I) -> BoxFuture<'static, Answer<R>>;
+pub(super) trait Handler<P, I, R, Form>: Send + Sync + 'static {
+    fn handle(&self, call: Call, names: P, input: I) -> BoxFuture<'static, Answer<R>>;
 }
 
 macro_rules! handler {
     ($form:ty, <$($generic:ident),*> $P:ty, $I:ty, |$names:pat_param, $input:pat_param| ($($argument:ident),*)) => {
-        impl<B, R, F, Work, $($generic),*> Handler<B, $P, $I, R, $form> for F
+        impl<R, F, Work, $($generic),*> Handler<$P, $I, R, $form> for F
         where
-            F: Fn(Call<B>, $($generic),*) -> Work + Send + Sync + 'static,
+            F: Fn(Call, $($generic),*) -> Work + Send + Sync + 'static,
             Work: Future<Output = Answer<R>> + Send + 'static,
         {
-            fn handle(&self, call: Call<B>, $names: $P, $input: $I) -> BoxFuture<'static, Answer<R>> {
+            fn handle(&self, call: Call, $names: $P, $input: $I) -> BoxFuture<'static, Answer<R>> {
                 self(call, $($argument),*).boxed()
             }
         }
@@ -80,13 +80,12 @@ handler!([(); 1], <P> P, (), |names, ()| (names));
 handler!([(); 2], <I> (), I, |(), input| (input));
 handler!([(); 3], <P, I> P, I, |names, input| (names, input));
 
-type BoxedHandler<B> =
-    Box<dyn Fn(Call<B>, &[u8]) -> Answer<BoxFuture<'static, Answer<Response>>> + Send + Sync>;
+type BoxedHandler = Box<dyn Fn(Call, &[u8]) -> Answer<BoxFuture<'static, Answer<Response>>> + Send + Sync>;
 
 /// The handlers of all routes, by method and path.
-pub(super) struct Router<B>(HashMap<(&'static str, &'static str), BoxedHandler<B>>);
+pub(super) struct Router(HashMap<(&'static str, &'static str), BoxedHandler>);
 
-impl<B: 'static> Router<B> {
+impl Router {
     pub(super) fn new() -> Self {
         Self(HashMap::new())
     }
@@ -94,9 +93,9 @@ impl<B: 'static> Router<B> {
     pub(super) fn serve<P: PathNames, I: Payload, O: 'static, R: Reply<O>, Form>(
         &mut self,
         Endpoint { route, .. }: Endpoint<P, I, O>,
-        handler: impl Handler<B, P, I, R, Form>,
+        handler: impl Handler<P, I, R, Form>,
     ) -> &mut Self {
-        let begin = move |call: Call<B>, body: &[u8]| {
+        let begin = move |call: Call, body: &[u8]| {
             let (names, input) = (names(&route, &call.head)?, input(&route, &call.head, body)?);
             Ok(handler.handle(call, names, input).map_ok(R::into_reply).boxed())
         };
@@ -104,7 +103,7 @@ impl<B: 'static> Router<B> {
         self
     }
 
-    pub(super) async fn handle(&self, route: &Route, call: Call<B>, body: &[u8]) -> Answer<Response> {
+    pub(super) async fn handle(&self, route: &Route, call: Call, body: &[u8]) -> Answer<Response> {
         let handler = self.0.get(&(route.method, route.path)).ok_or_else(|| {
             ApiError::new(Code::Crashed, "the route has no handler")
                 .hint("this is a bug in Mill: please report it")

@@ -14,18 +14,17 @@ use super::caches::Caches;
 use super::caller::Caller;
 use super::rate_limit::RateLimiter;
 use super::refusal::{in_trouble, not_proposed, rejected_write, unanswered};
-use crate::backend::Backend;
 use crate::kit::{ActorPath, AskError};
 use crate::monitor::Observer;
 use crate::raft::{self, ProposeError};
 
 /// Shared data of all handlers. Cheap to clone.
-pub(super) struct Server<B> {
-    inner: Arc<Inner<B>>,
+pub(super) struct Server {
+    inner: Arc<Inner>,
 }
 
-pub(super) struct Inner<B> {
-    pub(super) observer: Arc<Observer<B>>,
+pub(super) struct Inner {
+    pub(super) observer: Arc<Observer>,
     pub(super) bound: watch::Sender<Option<std::net::SocketAddr>>,
     /// Path of this actor in its tree.
     pub(super) path: ActorPath,
@@ -39,33 +38,33 @@ pub(super) struct Inner<B> {
     pub(super) caches: Caches,
 }
 
-impl<B> Clone for Server<B> {
+impl Clone for Server {
     fn clone(&self) -> Self {
         Self { inner: Arc::clone(&self.inner) }
     }
 }
 
-impl<B> std::ops::Deref for Server<B> {
-    type Target = Inner<B>;
-    fn deref(&self) -> &Inner<B> {
+impl std::ops::Deref for Server {
+    type Target = Inner;
+    fn deref(&self) -> &Inner {
         &self.inner
     }
 }
 
-impl<B> std::ops::Deref for Inner<B> {
-    type Target = Observer<B>;
-    fn deref(&self) -> &Observer<B> {
+impl std::ops::Deref for Inner {
+    type Target = Observer;
+    fn deref(&self) -> &Observer {
         &self.observer
     }
 }
 
-impl<B: Backend> Server<B> {
-    pub(super) fn new(inner: Inner<B>) -> Self {
+impl Server {
+    pub(super) fn new(inner: Inner) -> Self {
         Self { inner: Arc::new(inner) }
     }
 }
 
-impl<B: Backend> Inner<B> {
+impl Inner {
     /// Writes a command to the log on behalf of the caller, and waits until it is applied on this node.
     ///
     /// If there is no leader for a moment, or the log is restarting, the command had no effect and is proposed again.

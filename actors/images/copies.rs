@@ -8,7 +8,6 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use mill_drivers::error_chain;
 use mill_drivers::images::{Blob, BlobStore, ClusterImages, PullError, read_document};
-use mill_drivers::node_drivers::NodeDrivers;
 use mill_model::{Digest, ImageId, ImageRef, NodeId, ProjectName, Timings};
 use mill_rpc::v1::blobs_client::BlobsClient;
 use mill_rpc::v1::{self, ReadBlobRequest, ReadBlobResponse};
@@ -32,7 +31,7 @@ pub(crate) struct ImageCopies {
 }
 
 impl ImageCopies {
-    pub(crate) fn of<O: NodeDrivers>(member: &MemberContext<O>) -> Self {
+    pub(crate) fn of(member: &MemberContext) -> Self {
         let MemberContext { home, identity, peers, published, timings, .. } = member;
         let store = BlobStore::in_directory(home.path());
         Self {

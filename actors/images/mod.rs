@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use mill_drivers::error_chain;
 use mill_drivers::host::Disk;
-use mill_drivers::images::{GcReport, Images as _, PullError};
+use mill_drivers::images::{GcReport, PullError};
 use mill_drivers::node_drivers::Drivers;
 use mill_fsm::Cluster;
 use mill_model::limits::{IMAGES_LEAVE_FREE_BYTES, VERSIONS_WITH_IMAGES, VERSIONS_WITH_IMAGES_MIN};
@@ -63,18 +63,18 @@ pub struct LocalImages {
     is_disk_tight: bool,
 }
 
-#[derive(Debug, Clone)]
-pub struct Args<D> {
+#[derive(Clone)]
+pub struct Args {
     /// The node's hands.
-    pub drivers: D,
+    pub drivers: Drivers,
     /// Cluster state that the node knows: the projects' history.
     pub cluster: watch::Receiver<Arc<Cluster>>,
     /// Board on which pulls publish their progress.
     pub pulls: PullProgress,
 }
 
-pub struct Images<D> {
-    drivers: D,
+pub struct Images {
+    drivers: Drivers,
     cluster: watch::Receiver<Arc<Cluster>>,
     /// Versions of each project whose images are kept for a rollback.
     versions: usize,
@@ -88,11 +88,11 @@ pub struct Images<D> {
     collected: GcReport,
 }
 
-impl<D: Drivers> Actor for Images<D> {
+impl Actor for Images {
     type Msg = Msg;
-    type Args = Args<D>;
+    type Args = Args;
 
-    async fn start(_me: &ActorContext<Self>, args: Args<D>) -> Result<Self, Crash> {
+    async fn start(_me: &ActorContext<Self>, args: Args) -> Result<Self, Crash> {
         Ok(Self {
             drivers: args.drivers,
             cluster: args.cluster,
@@ -158,7 +158,7 @@ fn child(image: &ImageRef) -> String {
     format!("pull-{repository}-{}", hex.get(..12).unwrap_or(hex))
 }
 
-impl<D: Drivers> Images<D> {
+impl Images {
     fn pull(
         &mut self,
         ctx: &ActorContext<Self>,
@@ -186,7 +186,7 @@ impl<D: Drivers> Images<D> {
         if !ctx.has_child(&name) {
             let (drivers, pulls) = (self.drivers.clone(), self.pulls.clone());
             let args = pull::Args { drivers, image, pulls, images: ctx.address() };
-            ctx.spawn_child::<pull::Pull<D>>(name, args, Restart::Forever)?;
+            ctx.spawn_child::<pull::Pull>(name, args, Restart::Forever)?;
         }
         Ok(())
     }
@@ -203,7 +203,7 @@ impl<D: Drivers> Images<D> {
         if self.collecting.as_ref().is_some_and(|task| !task.is_finished()) {
             return;
         }
-        let images = self.drivers.images().clone();
+        let images = self.drivers.images.clone();
         let list = async move {
             let digests = images.list().await?.into_iter().map(|stored| stored.digest).collect();
             Ok(LocalImages {
@@ -253,7 +253,7 @@ impl<D: Drivers> Images<D> {
         self.last_used.retain(|digest, last| here.contains(digest) || fresh(last));
         let keep: BTreeSet<Digest> =
             self.last_used.iter().filter(|(_, last)| fresh(last)).map(|(digest, _)| digest.clone()).collect();
-        let images = self.drivers.images().clone();
+        let images = self.drivers.images.clone();
         let remove = async move { images.remove_unused(&keep).await };
         self.put_off = Some(vec![]);
         self.collecting = Some(ctx.spawn_task("collect", remove, Msg::Collected));

@@ -6,7 +6,7 @@
 //! - restarted by: images, for ever; it begins anew, and the driver goes on where the last attempt stopped
 
 use metrics::histogram;
-use mill_drivers::images::{Images as _, Progress, PullError};
+use mill_drivers::images::{Progress, PullError};
 use mill_drivers::node_drivers::Drivers;
 use mill_model::{Failure, ImageRef, limits};
 use serde_json::{Value, json};
@@ -27,16 +27,16 @@ pub(super) enum Msg {
     Again,
 }
 
-#[derive(Debug, Clone)]
-pub(super) struct Args<D> {
-    pub(super) drivers: D,
+#[derive(Clone)]
+pub(super) struct Args {
+    pub(super) drivers: Drivers,
     pub(super) image: ImageRef,
     pub(super) pulls: super::PullProgress,
     pub(super) images: Address<super::Msg>,
 }
 
-pub(super) struct Pull<D> {
-    args: Args<D>,
+pub(super) struct Pull {
+    args: Args,
     failed: u32,
     /// Progress that the board shows. `None` until it is known that the image isn't on the node.
     progress: watch::Sender<Option<Progress>>,
@@ -44,11 +44,11 @@ pub(super) struct Pull<D> {
     pause: Option<TimerHandle>,
 }
 
-impl<D: Drivers> Actor for Pull<D> {
+impl Actor for Pull {
     type Msg = Msg;
-    type Args = Args<D>;
+    type Args = Args;
 
-    async fn start(ctx: &ActorContext<Self>, args: Args<D>) -> Result<Self, Crash> {
+    async fn start(ctx: &ActorContext<Self>, args: Args) -> Result<Self, Crash> {
         let progress = args.pulls.begin(args.image.untagged());
         let mut state = Self { args, failed: 0, progress, attempt: None, pause: None };
         state.attempt(ctx);
@@ -78,14 +78,14 @@ impl<D: Drivers> Actor for Pull<D> {
     }
 }
 
-impl<D: Drivers> Pull<D> {
+impl Pull {
     fn attempt(&mut self, ctx: &ActorContext<Self>) {
-        let (images, image) = (self.args.drivers.images().clone(), self.args.image.clone());
+        let (images, image) = (self.args.drivers.images.clone(), self.args.image.clone());
         let progress = self.progress.clone();
         let pull = async move {
             let (begun, shown) = (Instant::now(), progress.subscribe());
             let result =
-                images.pull(&image, move |news| progress.send_modify(|shown| update(shown, news))).await;
+                images.pull(&image, &move |news| progress.send_modify(|shown| update(shown, news))).await;
             if result.is_err() || shown.borrow().is_some() {
                 histogram!("mill_image_pull_duration_seconds", "outcome" => outcome(result.is_ok()))
                     .record(begun.elapsed());

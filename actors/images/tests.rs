@@ -1,8 +1,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use mill_drivers::fakes::Fakes;
+use mill_drivers::images::Images as _;
 use mill_drivers::images::Progress;
-use mill_drivers::node_drivers::Fakes;
 use mill_fsm::{DeployKind, DeployRecord, Outcome, Project};
 use mill_model::{DeployId, ProjectSpec, TaskSpec, Timestamp, Timings};
 
@@ -26,9 +27,8 @@ impl Room {
         let (fakes, pulls) = (Fakes::default(), PullProgress::default());
         fakes.images.slow_down(Duration::from_secs(1));
         let cluster = watch::Sender::default();
-        let args = Args { drivers: fakes.clone(), cluster: cluster.subscribe(), pulls: pulls.clone() };
-        let tree =
-            ActorTree::start::<Images<Fakes>>("images", args, Arc::new(Timings::default())).await.unwrap();
+        let args = Args { drivers: fakes.drivers(), cluster: cluster.subscribe(), pulls: pulls.clone() };
+        let tree = ActorTree::start::<Images>("images", args, Arc::new(Timings::default())).await.unwrap();
         Self { fakes, cluster, pulls, tree }
     }
 

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use metrics::histogram;
-use mill_drivers::node_drivers::NodeDrivers;
 use mill_fsm::{Cluster, Event, EventKind, NO_DEPLOY, Project};
 use mill_model::Phase;
 
@@ -11,19 +10,19 @@ use crate::kit::{Job, JobResult};
 use crate::member::{JobContext, MemberContext};
 use crate::recorder::outcome;
 
-pub(super) struct Durations<O> {
-    node: Arc<MemberContext<O>>,
+pub(super) struct Durations {
+    node: Arc<MemberContext>,
     /// The last event that is recorded. `None` while this node doesn't lead.
     recorded: Option<u64>,
 }
 
-impl<O> Durations<O> {
-    pub(super) fn new(context: JobContext<O>) -> Self {
+impl Durations {
+    pub(super) fn new(context: JobContext) -> Self {
         Self { node: context.node, recorded: None }
     }
 }
 
-impl<O: NodeDrivers> Job for Durations<O> {
+impl Job for Durations {
     type Work = Arc<Cluster>;
 
     async fn next(&mut self) -> Arc<Cluster> {

@@ -7,8 +7,6 @@ use std::sync::Arc;
 
 use mill_control::backups::History;
 use mill_drivers::images::{BlobFile, BlobStore, BuildCaches};
-use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
-use mill_drivers::seal::Seal as _;
 use mill_fsm::image::PushedImage;
 use mill_fsm::{Cluster, Command};
 use mill_model::{Digest, ImageId, NodeId};
@@ -22,8 +20,8 @@ use crate::kit::{Crash, Job, JobError, JobResult};
 use crate::member::{JobContext, MemberContext};
 use crate::raft::LogClient;
 
-pub(super) struct CopyJob<O> {
-    node: Arc<MemberContext<O>>,
+pub(super) struct CopyJob {
+    node: Arc<MemberContext>,
     log: LogClient,
     copies: ImageCopies,
     /// Images that have too few copies, and that this node could copy.
@@ -41,7 +39,7 @@ pub(super) struct CopyJob<O> {
 /// The state at one look, and the nodes whose copies counted.
 pub(super) struct Situation(Arc<Cluster>, BTreeSet<NodeId>);
 
-impl<O: NodeDrivers> Job for CopyJob<O> {
+impl Job for CopyJob {
     type Work = Situation;
 
     async fn next(&mut self) -> Situation {
@@ -88,8 +86,8 @@ impl<O: NodeDrivers> Job for CopyJob<O> {
     }
 }
 
-impl<O: NodeDrivers> CopyJob<O> {
-    pub(super) fn new(JobContext { node, log }: JobContext<O>) -> Self {
+impl CopyJob {
+    pub(super) fn new(JobContext { node, log }: JobContext) -> Self {
         Self {
             copies: ImageCopies::of(&node),
             node,
@@ -186,17 +184,17 @@ impl<O: NodeDrivers> CopyJob<O> {
 
     /// Fetches images that no running node has from the backup store.
     async fn restore(&mut self, cluster: &Cluster, lost: &[&ImageId]) {
-        let drivers = self.node.outside.drivers();
+        let drivers = &self.node.outside.drivers;
         let location = location(cluster);
         let is_resting = self
             .restore_rest
             .as_ref()
             .is_some_and(|(tried, until)| *tried == location && Instant::now() < *until);
-        if lost.is_empty() || location.is_none() || is_resting || drivers.seal().is_sealed() {
+        if lost.is_empty() || location.is_none() || is_resting || drivers.seal.is_sealed() {
             return;
         }
         let restore = async {
-            let store = OpenStore::of(cluster, drivers.stores(), drivers.seal())?;
+            let store = OpenStore::of(cluster, &drivers.stores, &*drivers.seal)?;
             let snapshots = store.list().await?.snapshots;
             let history = History::new(cluster, &snapshots);
             let mut outcome = Ok::<_, Crash>(());

@@ -6,7 +6,6 @@
 use std::sync::Arc;
 
 use mill_drivers::ingress;
-use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
 use mill_drivers::seal::{Seal, SealError};
 use mill_fsm::backup::BackupStore;
 
@@ -22,9 +21,9 @@ use crate::kit::{Job, JobError, JobResult};
 use crate::logins;
 use crate::member::{JobContext, MemberContext};
 
-pub(super) struct KeyRotation<O>(pub(super) JobContext<O>);
+pub(super) struct KeyRotation(pub(super) JobContext);
 
-impl<O: NodeDrivers> Job for KeyRotation<O> {
+impl Job for KeyRotation {
     type Work = Arc<Cluster>;
 
     async fn next(&mut self) -> Arc<Cluster> {
@@ -44,18 +43,15 @@ impl<O: NodeDrivers> Job for KeyRotation<O> {
     }
 }
 
-fn is_due<O: NodeDrivers>(node: &MemberContext<O>, cluster: &Cluster) -> bool {
-    let has_work = if cluster.keys.reseals {
-        !node.outside.drivers().seal().is_sealed()
-    } else {
-        cluster.needs_new_keys()
-    };
+fn is_due(node: &MemberContext, cluster: &Cluster) -> bool {
+    let has_work =
+        if cluster.keys.reseals { !node.outside.drivers.seal.is_sealed() } else { cluster.needs_new_keys() };
     has_work && node.is_leading() && node.follows_keys(cluster)
 }
 
-fn next_step<O: NodeDrivers>(node: &MemberContext<O>, cluster: &Cluster) -> Result<Command, RenewalError> {
+fn next_step(node: &MemberContext, cluster: &Cluster) -> Result<Command, RenewalError> {
     if cluster.keys.reseals {
-        return reseal(node.outside.drivers().seal(), cluster).map(Command::ResealValues);
+        return reseal(&*node.outside.drivers.seal, cluster).map(Command::ResealValues);
     }
     let due = Due { ca: cluster.keys.ca_due, cluster_key: cluster.keys.cluster_key_due };
     let (now, kept) = (node.now(), node.timings.removed_ca_kept);
@@ -63,7 +59,7 @@ fn next_step<O: NodeDrivers>(node: &MemberContext<O>, cluster: &Cluster) -> Resu
 }
 
 /// As many values as one entry may have, encrypted with the newest cluster key.
-fn reseal(seal: &impl Seal, cluster: &Cluster) -> Result<ResealedValues, RenewalError> {
+fn reseal(seal: &dyn Seal, cluster: &Cluster) -> Result<ResealedValues, RenewalError> {
     let key = newest(cluster).ok_or(SealError::OtherKey)?;
     let mut room = limits::RESEALED_BYTES_PER_ENTRY;
     let mut again = |label: &str, sealed: &[u8]| -> Result<Option<Vec<u8>>, RenewalError> {

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use mill_drivers::node_drivers::NodeDrivers;
 use mill_fsm::Command;
 use mill_fsm::level::LEVEL;
 use mill_model::NodeId;
@@ -11,9 +10,9 @@ use tracing::info;
 use crate::kit::{Job, JobResult};
 use crate::member::{JobContext, MemberContext};
 
-pub(super) struct LevelUpgrade<O>(pub(super) JobContext<O>);
+pub(super) struct LevelUpgrade(pub(super) JobContext);
 
-impl<O: NodeDrivers> Job for LevelUpgrade<O> {
+impl Job for LevelUpgrade {
     type Work = u32;
 
     async fn next(&mut self) -> u32 {
@@ -32,7 +31,7 @@ impl<O: NodeDrivers> Job for LevelUpgrade<O> {
     }
 }
 
-fn higher_level<O: NodeDrivers>(node: &MemberContext<O>) -> Option<u32> {
+fn higher_level(node: &MemberContext) -> Option<u32> {
     let cluster = node.cluster();
     let seen = Arc::clone(&node.channels.seen.borrow());
     let level = |id: &NodeId| {

@@ -3,8 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use mill_drivers::logs::{Logs as _, Retention};
-use mill_drivers::node_drivers::NodeDrivers;
+use mill_drivers::logs::Retention;
 use mill_fsm::Cluster;
 use mill_model::{ClusterSettings, ProjectName, Timestamp};
 use tokio::time::timeout;
@@ -12,21 +11,21 @@ use tokio::time::timeout;
 use crate::kit::{Job, JobError, JobResult};
 use crate::member::JobContext;
 
-pub(super) struct LogRetention<O> {
-    context: JobContext<O>,
+pub(super) struct LogRetention {
+    context: JobContext,
     /// The settings and the projects of the last run. `None` until the node has caught up with the leader.
     applied: Option<(ClusterSettings, BTreeSet<ProjectName>)>,
     /// True if the last run found a project removed. The logs of its last containers may be retired only afterwards.
     has_lost_project: bool,
 }
 
-impl<O> LogRetention<O> {
-    pub(super) const fn new(context: JobContext<O>) -> Self {
+impl LogRetention {
+    pub(super) const fn new(context: JobContext) -> Self {
         Self { context, applied: None, has_lost_project: false }
     }
 }
 
-impl<O: NodeDrivers> Job for LogRetention<O> {
+impl Job for LogRetention {
     type Work = ();
 
     async fn next(&mut self) {
@@ -63,7 +62,7 @@ impl<O: NodeDrivers> Job for LogRetention<O> {
         };
         let earlier = self.applied.replace((settings.clone(), retention.projects.clone()));
         self.has_lost_project = earlier.is_some_and(|(_, projects)| !projects.is_subset(&retention.projects));
-        let pruned = node.outside.logs().prune(retention).await;
+        let pruned = node.outside.logs.prune(retention).await;
         pruned.map_err(|error| JobError::because("old logs can't be removed", &error))?;
         Ok("the logs are within their limits".to_owned())
     }

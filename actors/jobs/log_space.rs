@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use mill_drivers::logs::Logs as _;
-use mill_drivers::node_drivers::NodeDrivers;
 use tokio::time::sleep;
 
 use crate::kit::{Job, JobError, JobResult};
@@ -12,9 +10,9 @@ use crate::member::JobContext;
 /// A writer at 400 MB/s needs this long for the 2 GiB that logs leave free.
 const INTERVAL: Duration = Duration::from_secs(5);
 
-pub(super) struct LogSpace<O>(pub(super) JobContext<O>);
+pub(super) struct LogSpace(pub(super) JobContext);
 
-impl<O: NodeDrivers> Job for LogSpace<O> {
+impl Job for LogSpace {
     type Work = ();
 
     async fn next(&mut self) {
@@ -22,7 +20,7 @@ impl<O: NodeDrivers> Job for LogSpace<O> {
     }
 
     async fn run(&mut self, (): ()) -> JobResult {
-        let freed = self.0.node.outside.logs().free_space().await;
+        let freed = self.0.node.outside.logs.free_space().await;
         freed.map_err(|error| JobError::because("old logs can't be removed", &error))?;
         Ok("checked the free space".to_owned())
     }

@@ -15,16 +15,11 @@ mod store_verification;
 mod unseal;
 mod volume_recovery;
 
-use mill_drivers::node_drivers::NodeDrivers;
-
 use crate::kit::{Actor, ActorContext, ChildError};
 use crate::member::JobContext;
 
 /// Starts all jobs as children of the caller.
-pub(crate) fn start<O: NodeDrivers>(
-    ctx: &ActorContext<impl Actor>,
-    context: &JobContext<O>,
-) -> Result<(), ChildError> {
+pub(crate) fn start(ctx: &ActorContext<impl Actor>, context: &JobContext) -> Result<(), ChildError> {
     context.spawn(ctx, "durations", durations::Durations::new)?;
     context.spawn(ctx, "image-copies", image_copies::CopyJob::new)?;
     context.spawn(ctx, "key-rotation", key_rotation::KeyRotation)?;

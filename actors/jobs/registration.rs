@@ -3,8 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mill_drivers::cdi::Devices as _;
-use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
 use mill_fsm::{Cluster, Command};
 
 use crate::kit::{Job, JobError, JobResult};
@@ -13,9 +11,9 @@ use crate::member::{JobContext, MemberContext};
 /// Pause after the state has refused the facts. Each attempt adds an entry to the log, and only an operator can remove the cause.
 const REJECTED_PAUSE: Duration = Duration::from_secs(30);
 
-pub(super) struct Registration<O>(pub(super) JobContext<O>);
+pub(super) struct Registration(pub(super) JobContext);
 
-impl<O: NodeDrivers> Job for Registration<O> {
+impl Job for Registration {
     type Work = ();
 
     async fn next(&mut self) {
@@ -33,12 +31,12 @@ impl<O: NodeDrivers> Job for Registration<O> {
 }
 
 /// Waits until the replicated facts differ from the node's own.
-async fn until_outdated<O: NodeDrivers>(node: &MemberContext<O>) {
+async fn until_outdated(node: &MemberContext) {
     let is_outdated = |cluster: &Arc<Cluster>| {
         let known = cluster.nodes.get(&node.identity.node);
         known.is_some_and(|known| !known.is_member || known.facts != node.facts(cluster))
     };
-    let devices = node.outside.drivers().devices();
+    let devices = &*node.outside.drivers.devices;
     let mut mesh_keys = node.channels.mesh_keys.subscribe();
     loop {
         let known = devices.list();

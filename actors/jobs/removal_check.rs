@@ -8,26 +8,25 @@ use std::sync::Arc;
 use mill_api::trust::Trust;
 use mill_api::{Api, client::Address};
 use mill_drivers::node_directory::Identity;
-use mill_drivers::node_drivers::NodeDrivers;
 use mill_fsm::Cluster;
 use tokio::time::timeout;
 
 use crate::kit::{Job, JobError, JobResult};
 use crate::member::{JobContext, MemberContext};
 
-pub(super) struct RemovalCheck<O> {
-    node: Arc<MemberContext<O>>,
+pub(super) struct RemovalCheck {
+    node: Arc<MemberContext>,
     /// The number of nodes that were asked so far.
     asked: usize,
 }
 
-impl<O> RemovalCheck<O> {
-    pub(super) fn new(context: JobContext<O>) -> Self {
+impl RemovalCheck {
+    pub(super) fn new(context: JobContext) -> Self {
         Self { node: context.node, asked: 0 }
     }
 }
 
-impl<O: NodeDrivers> Job for RemovalCheck<O> {
+impl Job for RemovalCheck {
     /// The node to ask.
     type Work = IpAddr;
 

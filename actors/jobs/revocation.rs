@@ -2,9 +2,7 @@
 
 use std::sync::Arc;
 
-use mill_drivers::acme::{Acme as _, AcmeError};
-use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
-use mill_drivers::seal::Seal as _;
+use mill_drivers::acme::AcmeError;
 use mill_drivers::{error_chain, ingress};
 use mill_fsm::{Cluster, Command};
 use tokio::time::sleep;
@@ -13,9 +11,9 @@ use tracing::{error, info};
 use crate::kit::{Job, JobError, JobResult};
 use crate::member::JobContext;
 
-pub(super) struct Revocation<O>(pub(super) JobContext<O>);
+pub(super) struct Revocation(pub(super) JobContext);
 
-impl<O: NodeDrivers> Job for Revocation<O> {
+impl Job for Revocation {
     type Work = Arc<Cluster>;
 
     async fn next(&mut self) -> Arc<Cluster> {
@@ -36,8 +34,8 @@ impl<O: NodeDrivers> Job for Revocation<O> {
         let Some((host, issued)) = cluster.certificates.revocations.first() else {
             return Ok("nothing to revoke".to_owned());
         };
-        let revoked = match node.outside.drivers().seal().open(&ingress::label(host), &issued.sealed_key) {
-            Ok(key) => node.outside.acme().revoke(&cluster.certificates.issuer, &issued.chain, &key).await,
+        let revoked = match node.outside.drivers.seal.open(&ingress::label(host), &issued.sealed_key) {
+            Ok(key) => node.outside.acme.revoke(&cluster.certificates.issuer, &issued.chain, &key).await,
             Err(error) => Err(AcmeError::Refused(format!("the request can't be signed: {error}"))),
         };
         let result = match revoked {

@@ -4,8 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use mill_control::backups::{History, state_due};
-use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
-use mill_drivers::store::{SaveSource, StoreAnswer, StoreError, Stores, summarize};
+use mill_drivers::store::{SaveSource, StoreAnswer, StoreError, summarize};
 use mill_drivers::{error_chain, off_thread};
 use mill_fsm::backup::{BackupFailure, SavedBackup, StateSaved};
 use mill_fsm::level::BACKUP_SETS;
@@ -21,9 +20,9 @@ use crate::backups::store::{OpenStore, location, record_duration, state_backup};
 use crate::kit::{Job, JobError, JobResult};
 use crate::member::{JobContext, MemberContext};
 
-pub(super) struct StateBackups<O>(pub(super) JobContext<O>);
+pub(super) struct StateBackups(pub(super) JobContext);
 
-impl<O: NodeDrivers> Job for StateBackups<O> {
+impl Job for StateBackups {
     type Work = ();
 
     async fn next(&mut self) {
@@ -65,8 +64,8 @@ impl<O: NodeDrivers> Job for StateBackups<O> {
 }
 
 /// `None` if the node stops leading first, or the cluster gets another store.
-pub(super) async fn while_responsible<O: NodeDrivers, T>(
-    node: &MemberContext<O>,
+pub(super) async fn while_responsible<T>(
+    node: &MemberContext,
     cluster: &Cluster,
     work: impl Future<Output = T>,
 ) -> Option<T> {
@@ -79,13 +78,13 @@ pub(super) async fn while_responsible<O: NodeDrivers, T>(
 }
 
 /// Saves the images first, so that a saved state never names one that is still on its way.
-async fn save<O: NodeDrivers>(
-    node: &MemberContext<O>,
+async fn save(
+    node: &MemberContext,
     cluster: &Arc<Cluster>,
     at: Timestamp,
 ) -> Result<(Snapshot, StateSaved), StoreError> {
-    let drivers = node.outside.drivers();
-    let store = OpenStore::of(cluster, drivers.stores(), drivers.seal())?;
+    let drivers = &node.outside.drivers;
+    let store = OpenStore::of(cluster, &drivers.stores, &*drivers.seal)?;
     let status = cluster.backup_store.as_ref().map(|store| store.status.clone()).unwrap_or_default();
     let listed = store.list().await?;
     let history = History::new(cluster, &listed.snapshots);
@@ -110,10 +109,10 @@ async fn save<O: NodeDrivers>(
 }
 
 /// Returns the reason for the first image that the store lacks afterwards.
-async fn save_images<O: NodeDrivers>(
-    node: &MemberContext<O>,
+async fn save_images(
+    node: &MemberContext,
     cluster: &Cluster,
-    store: &OpenStore<impl Stores>,
+    store: &OpenStore,
     history: &History<'_>,
     is_saved: impl Fn(&ImageId) -> bool,
 ) -> Option<String> {
@@ -135,10 +134,10 @@ async fn save_images<O: NodeDrivers>(
     failure
 }
 
-async fn save_state<O: NodeDrivers>(
-    node: &MemberContext<O>,
+async fn save_state(
+    node: &MemberContext,
     cluster: &Arc<Cluster>,
-    store: &OpenStore<impl Stores>,
+    store: &OpenStore,
     at: Timestamp,
 ) -> Result<StoreAnswer, StoreError> {
     let keys = node.home.keys().map_err(|error| StoreError::failed(error_chain(&error)))?.shared();

@@ -5,7 +5,6 @@
 use std::sync::Arc;
 
 use mill_control::backups::{prune_due, prune_grace};
-use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
 use mill_drivers::store::{StoreError, StoreTask};
 use mill_fsm::DataCommand;
 use mill_fsm::backup::StorePruned;
@@ -17,9 +16,9 @@ use crate::backups::store::OpenStore;
 use crate::kit::{Job, JobError, JobResult};
 use crate::member::JobContext;
 
-pub(super) struct StorePrune<O>(pub(super) JobContext<O>);
+pub(super) struct StorePrune(pub(super) JobContext);
 
-impl<O: NodeDrivers> Job for StorePrune<O> {
+impl Job for StorePrune {
     type Work = ();
 
     async fn next(&mut self) {
@@ -35,10 +34,10 @@ impl<O: NodeDrivers> Job for StorePrune<O> {
         let JobContext { node, log } = &self.0;
         let cluster = node.cluster();
         let at = node.now();
-        let drivers = node.outside.drivers();
+        let drivers = &node.outside.drivers;
         let grace = prune_grace(&cluster, &node.published.down_nodes(&node.timings), at, &node.timings);
         let prune = async {
-            let store = OpenStore::of(&cluster, drivers.stores(), drivers.seal())?;
+            let store = OpenStore::of(&cluster, &drivers.stores, &*drivers.seal)?;
             store.run(StoreTask::Prune { grace }, Arc::default()).await
         };
         let result = match while_responsible(node, &cluster, prune).await {

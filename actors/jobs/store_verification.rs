@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use mill_control::backups::{History, verification};
-use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
 use mill_drivers::store::{StoreError, StoreTask};
 use mill_fsm::DataCommand;
 use mill_fsm::backup::{FailedVerification, StoreVerified};
@@ -17,9 +16,9 @@ use crate::backups::store::OpenStore;
 use crate::kit::{Job, JobError, JobResult};
 use crate::member::{JobContext, MemberContext};
 
-pub(super) struct StoreVerification<O>(pub(super) JobContext<O>);
+pub(super) struct StoreVerification(pub(super) JobContext);
 
-impl<O: NodeDrivers> Job for StoreVerification<O> {
+impl Job for StoreVerification {
     type Work = ();
 
     async fn next(&mut self) {
@@ -55,8 +54,8 @@ impl<O: NodeDrivers> Job for StoreVerification<O> {
     }
 }
 
-async fn verify_all<O: NodeDrivers>(
-    node: &MemberContext<O>,
+async fn verify_all(
+    node: &MemberContext,
     subjects: Vec<Option<VolumeId>>,
 ) -> Result<Vec<FailedVerification>, StoreError> {
     let mut failures = vec![];
@@ -67,13 +66,13 @@ async fn verify_all<O: NodeDrivers>(
 }
 
 /// Lists the store for each subject, because backups expire during a long run.
-async fn verify<O: NodeDrivers>(
-    node: &MemberContext<O>,
+async fn verify(
+    node: &MemberContext,
     volume: Option<VolumeId>,
 ) -> Result<Option<FailedVerification>, StoreError> {
-    let drivers = node.outside.drivers();
+    let drivers = &node.outside.drivers;
     let cluster = node.cluster();
-    let store = OpenStore::of(&cluster, drivers.stores(), drivers.seal())?;
+    let store = OpenStore::of(&cluster, &drivers.stores, &*drivers.seal)?;
     let all = store.list().await?.snapshots;
     let size = volume.as_ref().and_then(|id| cluster.volumes.get(id)?.size);
     for snapshot in verification::snapshots(&cluster, &History::new(&cluster, &all), volume.as_ref()) {

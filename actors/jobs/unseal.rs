@@ -4,8 +4,6 @@ use std::sync::Arc;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
-use mill_drivers::seal::Seal as _;
 use mill_model::{NodeId, SecretBox};
 use mill_rpc::v1::UnsealRequest;
 use mill_rpc::v1::certificates_client::CertificatesClient;
@@ -15,19 +13,19 @@ use tracing::{info, warn};
 use crate::kit::{Job, JobError, JobResult};
 use crate::member::{JobContext, MemberContext};
 
-pub(super) struct Unseal<O> {
-    node: Arc<MemberContext<O>>,
+pub(super) struct Unseal {
+    node: Arc<MemberContext>,
     /// True once this node was found to be sealed.
     is_waiting: bool,
 }
 
-impl<O> Unseal<O> {
-    pub(super) fn new(context: JobContext<O>) -> Self {
+impl Unseal {
+    pub(super) fn new(context: JobContext) -> Self {
         Self { node: context.node, is_waiting: false }
     }
 }
 
-impl<O: NodeDrivers> Job for Unseal<O> {
+impl Job for Unseal {
     type Work = ();
 
     async fn next(&mut self) {
@@ -35,14 +33,13 @@ impl<O: NodeDrivers> Job for Unseal<O> {
         if self.is_waiting {
             return sleep(node.timings.leader_round).await;
         }
-        node.until_some(|| node.outside.drivers().seal().root().filter(|root| root.is_sealed()).map(drop))
-            .await;
+        node.until_some(|| node.outside.drivers.seal.root().filter(|root| root.is_sealed()).map(drop)).await;
         warn!("this node is sealed: it waits for `mill unseal`, or for a node that is unsealed");
         self.is_waiting = true;
     }
 
     async fn run(&mut self, (): ()) -> JobResult {
-        if let Some(root) = self.node.outside.drivers().seal().root().filter(|root| root.is_sealed()) {
+        if let Some(root) = self.node.outside.drivers.seal.root().filter(|root| root.is_sealed()) {
             let Some(key) = key_of_others(&self.node).await else {
                 return Ok("waiting for `mill unseal`".to_owned());
             };
@@ -56,7 +53,7 @@ impl<O: NodeDrivers> Job for Unseal<O> {
     }
 }
 
-async fn key_of_others<O: NodeDrivers>(node: &MemberContext<O>) -> Option<SecretBox<String>> {
+async fn key_of_others(node: &MemberContext) -> Option<SecretBox<String>> {
     let ask = async |other: NodeId| {
         let mut client = CertificatesClient::new(node.peers.to(other).ok()?);
         let answer = timeout(node.timings.ask_deadline, client.unseal(UnsealRequest {})).await.ok()?.ok()?;

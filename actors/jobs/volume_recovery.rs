@@ -2,9 +2,7 @@
 
 use mill_control::backups::recovery;
 use mill_drivers::error_chain;
-use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
 use mill_drivers::store::StoreError;
-use mill_drivers::volumes::Volumes as _;
 use mill_fsm::DataCommand;
 use mill_fsm::transfer::TransferStep;
 use mill_model::Bytes;
@@ -18,9 +16,9 @@ use crate::backups::store::OpenStore;
 use crate::kit::{Job, JobError, JobResult};
 use crate::member::{JobContext, MemberContext};
 
-pub(super) struct VolumeRecovery<O>(pub(super) JobContext<O>);
+pub(super) struct VolumeRecovery(pub(super) JobContext);
 
-impl<O: NodeDrivers> Job for VolumeRecovery<O> {
+impl Job for VolumeRecovery {
     type Work = ();
 
     async fn next(&mut self) {
@@ -46,11 +44,11 @@ impl<O: NodeDrivers> Job for VolumeRecovery<O> {
             };
             if let Some(import) = recovery::empty_cache(&cluster, id, node.identity.node, node.now()) {
                 log.propose(DataCommand::BeginTransfer(import.clone()).into()).await?;
-                let step =
-                    match node.outside.drivers().volumes().stage(id, new_copy(&cluster, &import, id)).await {
-                        Ok(_) => TransferStep::Copied(Bytes(0)),
-                        Err(error) => TransferStep::Fail(cut(error_chain(&error), VOLUME_REASON_CHARS_MAX)),
-                    };
+                let step = match node.outside.drivers.volumes.stage(id, new_copy(&cluster, &import, id)).await
+                {
+                    Ok(_) => TransferStep::Copied(Bytes(0)),
+                    Err(error) => TransferStep::Fail(cut(error_chain(&error), VOLUME_REASON_CHARS_MAX)),
+                };
                 log.propose(DataCommand::AdvanceTransfer(import.id, step).into()).await?;
             } else {
                 let down = node.published.down_nodes(&node.timings);
@@ -61,7 +59,7 @@ impl<O: NodeDrivers> Job for VolumeRecovery<O> {
     }
 }
 
-async fn list<O: NodeDrivers>(node: &MemberContext<O>) -> Result<Vec<Snapshot>, StoreError> {
-    let drivers = node.outside.drivers();
-    Ok(OpenStore::of(&node.cluster(), drivers.stores(), drivers.seal())?.list().await?.snapshots)
+async fn list(node: &MemberContext) -> Result<Vec<Snapshot>, StoreError> {
+    let drivers = &node.outside.drivers;
+    Ok(OpenStore::of(&node.cluster(), &drivers.stores, &*drivers.seal)?.list().await?.snapshots)
 }

@@ -5,10 +5,8 @@
 //! each node takes it into use, also after a crash in between. The certificate that it shows then is under the new CA.
 
 use mill_api::{ApiError, Code};
-use mill_drivers::clock::Clock as _;
 use mill_drivers::mesh::MeshKeys;
 use mill_drivers::node_directory::NextCa;
-use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
 use mill_fsm::level::{ROTATED_KEYS, SEALED_CA_KEY};
 use mill_fsm::{Cluster, Command};
 use mill_model::Timestamp;
@@ -19,7 +17,7 @@ use super::{Due, Msg, NodeKeys, RenewalError, rotation};
 use crate::kit::ActorContext;
 use crate::member::MemberContext;
 
-impl<O: NodeDrivers> NodeKeys<O> {
+impl NodeKeys {
     /// Takes the state's keys into use, as far as they are news.
     pub(super) fn follow_keys(&mut self, ctx: &ActorContext<Self>) {
         let cluster = self.node.cluster();
@@ -62,7 +60,7 @@ impl<O: NodeDrivers> NodeKeys<O> {
                 Some(NextCa::open_for_node(&cluster.ca_certificate, sealed, &keys)?)
             }
             (None, Some(sealed)) => {
-                Some(NextCa::open(&cluster.ca_certificate, sealed, self.node.outside.drivers().seal())?)
+                Some(NextCa::open(&cluster.ca_certificate, sealed, &*self.node.outside.drivers.seal)?)
             }
             (None, None) => None,
         };
@@ -80,10 +78,7 @@ impl<O: NodeDrivers> NodeKeys<O> {
 }
 
 /// Makes a CA that may become the cluster's; what makes it that. The present one is trusted for a while then.
-pub(super) fn prepare_ca<O: NodeDrivers>(
-    node: &MemberContext<O>,
-    until: Timestamp,
-) -> Result<Command, ApiError> {
+pub(super) fn prepare_ca(node: &MemberContext, until: Timestamp) -> Result<Command, ApiError> {
     new_ca(node, until).map_err(|error| {
         let why = std::error::Error::source(&error).map_or_else(|| error.to_string(), ToString::to_string);
         ApiError::new(Code::Unavailable, "failed to create a new CA")
@@ -92,9 +87,9 @@ pub(super) fn prepare_ca<O: NodeDrivers>(
     })
 }
 
-fn new_ca<O: NodeDrivers>(node: &MemberContext<O>, until: Timestamp) -> Result<Command, RenewalError> {
-    let drivers = node.outside.drivers();
-    let (keys, now) = (node.home.keys()?, drivers.clock().now());
+fn new_ca(node: &MemberContext, until: Timestamp) -> Result<Command, RenewalError> {
+    let drivers = &node.outside.drivers;
+    let (keys, now) = (node.home.keys()?, drivers.clock.now());
     let cluster = node.cluster();
     // A machine that keeps to itself, as `mill dev` does, has no key that anything could be encrypted for.
     let is_alone = cluster.nodes.values().all(|node| node.facts.mesh_keys.is_empty());
@@ -109,7 +104,7 @@ fn new_ca<O: NodeDrivers>(node: &MemberContext<O>, until: Timestamp) -> Result<C
     let next = keys.next_ca(now, &[])?;
     node.home.keep_next_ca(&next)?;
     let sealed_key = match cluster.level >= SEALED_CA_KEY {
-        true => Some(next.seal_key(drivers.seal())?),
+        true => Some(next.seal_key(&*drivers.seal)?),
         false => None,
     };
     let NextCa { certificate, cross, .. } = next;

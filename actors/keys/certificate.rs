@@ -10,9 +10,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use mill_api::trust::SERVER_NAME;
-use mill_drivers::net::{Credentials, Net as _};
+use mill_drivers::net::Credentials;
 use mill_drivers::node_directory::{Keys, Subject, Validity};
-use mill_drivers::node_drivers::NodeDrivers;
 use mill_fsm::Cluster;
 use mill_model::{NodeId, Timestamp, TlsKeyPin};
 use tracing::{error, info, warn};
@@ -31,7 +30,7 @@ pub(super) enum Renewal {
     NeedsPrimary,
 }
 
-pub(super) fn renew_if_due<O: NodeDrivers>(node: &MemberContext<O>) -> Result<Renewal, RenewalError> {
+pub(super) fn renew_if_due(node: &MemberContext) -> Result<Renewal, RenewalError> {
     let keys = node.home.keys()?;
     let is_due = Validity::of_pem(&keys.certificate)?.is_due(node.now());
     // One that an earlier version made names no node; and others may have reached this one elsewhere then.
@@ -44,7 +43,7 @@ pub(super) fn renew_if_due<O: NodeDrivers>(node: &MemberContext<O>) -> Result<Re
 }
 
 /// Signs a new certificate and takes it into use.
-pub(super) fn renew<O: NodeDrivers>(node: &MemberContext<O>) -> Result<Renewal, RenewalError> {
+pub(super) fn renew(node: &MemberContext) -> Result<Renewal, RenewalError> {
     let keys = node.home.keys()?;
     if keys.ca_key.is_none() {
         return Ok(Renewal::NeedsPrimary);
@@ -58,7 +57,7 @@ pub(super) fn renew<O: NodeDrivers>(node: &MemberContext<O>) -> Result<Renewal, 
 }
 
 /// Shows a new certificate from now on, and makes the next key of the mesh with it.
-pub(super) fn show_renewed<O: NodeDrivers>(node: &MemberContext<O>, keys: &Keys) {
+pub(super) fn show_renewed(node: &MemberContext, keys: &Keys) {
     info!("certificate renewed");
     show(node, keys);
     if node.identity.mesh.is_some()
@@ -70,21 +69,21 @@ pub(super) fn show_renewed<O: NodeDrivers>(node: &MemberContext<O>, keys: &Keys)
 }
 
 /// Gives the certificate to the API and to the connections with other nodes, and says which nodes these trust.
-pub(super) fn show<O: NodeDrivers>(node: &MemberContext<O>, keys: &Keys) {
+pub(super) fn show(node: &MemberContext, keys: &Keys) {
     let cluster = node.cluster();
     let authorities = authorities(keys, &cluster, node.now());
     let certificate_chain = format!("{}{authorities}", keys.certificate);
     // Once all nodes have registered their keys, the CA matters only for new nodes, which have the present one.
     let pins = pins(&cluster);
     let are_pinned = !pins.is_empty() && pins.len() == cluster.nodes.len();
-    node.outside.net().pin(pins);
+    node.outside.net.pin(pins);
     let credentials = Credentials {
         node: node.identity.node,
         certificate: certificate_chain.clone(),
         key: keys.key.clone(),
         authorities: if are_pinned { keys.ca_certificate.clone() } else { authorities },
     };
-    if let Err(error) = node.outside.net().set_credentials(&credentials) {
+    if let Err(error) = node.outside.net.set_credentials(&credentials) {
         let why = std::error::Error::source(&error).map(ToString::to_string);
         error!(%error, why, "other nodes won't trust this node");
     }

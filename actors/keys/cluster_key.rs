@@ -8,8 +8,7 @@
 //!   state whose secrets are encrypted with it.
 
 use mill_drivers::mesh::MeshKeys;
-use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
-use mill_drivers::seal::{ClusterKey, DatagramSeal, Seal as _, open_for_node};
+use mill_drivers::seal::{ClusterKey, DatagramSeal, open_for_node};
 use mill_fsm::Cluster;
 use mill_model::SecretBox;
 use tracing::info;
@@ -18,7 +17,7 @@ use super::rotation::{LABEL, newest};
 use super::{Msg, NodeKeys, RenewalError};
 use crate::kit::ActorContext;
 
-impl<O: NodeDrivers> NodeKeys<O> {
+impl NodeKeys {
     /// Takes the state's cluster key into use, unless this node has it.
     pub(super) fn adopt_cluster_key(
         &mut self,
@@ -35,7 +34,7 @@ impl<O: NodeDrivers> NodeKeys<O> {
             let text = String::from_utf8_lossy(text.expose()).into_owned();
             let key = ClusterKey::of_text(SecretBox::new(text));
             self.node.home.replace_cluster_key(&key)?;
-            self.node.outside.drivers().seal().reload();
+            self.node.outside.drivers.seal.reload();
             info!(key = %next.id, "the cluster has a new key");
             let mut seal = DatagramSeal::of(&key);
             seal.seal_with_oldest(true);
@@ -67,7 +66,7 @@ impl<O: NodeDrivers> NodeKeys<O> {
         let is_unused = newest(&cluster) == Some(key.id()?) && !cluster.keys.reseals && key != key.newest();
         if is_unused && self.old_key_unused {
             self.node.home.replace_cluster_key(&key.newest())?;
-            self.node.outside.drivers().seal().reload();
+            self.node.outside.drivers.seal.reload();
             info!("the cluster's old key is deleted");
         }
         self.old_key_unused = is_unused && !self.old_key_unused;

@@ -12,7 +12,6 @@
 //!   that neither uses any more.
 
 use mill_drivers::mesh::{MeshError, MeshKeys};
-use mill_drivers::node_drivers::NodeDrivers;
 use mill_gossip::Liveness;
 use mill_model::NodeId;
 use tracing::info;
@@ -21,7 +20,7 @@ use super::{Msg, NodeKeys};
 use crate::kit::ActorContext;
 use crate::member::MemberContext;
 
-impl<O: NodeDrivers> NodeKeys<O> {
+impl NodeKeys {
     /// Uses the next key soon, if all others know it.
     pub(super) fn look_at_mesh_key(&mut self, ctx: &ActorContext<Self>) {
         if !self.may_use_next_key() {
@@ -62,9 +61,9 @@ impl<O: NodeDrivers> NodeKeys<O> {
 }
 
 /// Makes the next key, unless one is on its way.
-pub(super) fn make_next_key<O: NodeDrivers>(node: &MemberContext<O>) -> Result<(), MeshError> {
+pub(super) fn make_next_key(node: &MemberContext) -> Result<(), MeshError> {
     if node.channels.mesh_keys.borrow().len() == 1 {
-        let next = MeshKeys::of(node.home.path()).make(node.outside.random())?;
+        let next = MeshKeys::of(node.home.path()).make(&*node.outside.random)?;
         node.channels.mesh_keys.send_modify(|keys| keys.push(next));
     }
     Ok(())

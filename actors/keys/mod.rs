@@ -20,10 +20,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use mill_api::ApiError;
-use mill_drivers::net::Net as _;
 use mill_drivers::node_directory::{CertificateError, Keys, NodeDirectoryError, ValidityError};
-use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
-use mill_drivers::seal::{DatagramSeal, Seal as _, SealError};
+use mill_drivers::seal::{DatagramSeal, SealError};
 use mill_fsm::{Command, RegistryLogin};
 use mill_model::{NodeId, NodeName, RegistryHost, Timestamp, TlsKeyPin};
 use mill_rpc::v1::SignResponse;
@@ -79,15 +77,15 @@ pub(crate) enum RenewalError {
 }
 
 /// Puts the keys into use before the node talks to others, with a new certificate if the old one ended meanwhile.
-pub(crate) fn install<O: NodeDrivers>(node: &MemberContext<O>, keys: &Keys) {
+pub(crate) fn install(node: &MemberContext, keys: &Keys) {
     node.channels.gossip_seal.send_replace(DatagramSeal::of(&keys.cluster));
     certificate::show(node, keys);
     // The actor's first look reports a failure and tries again.
     drop(certificate::renew_if_due(node));
 }
 
-pub(crate) struct NodeKeys<O> {
-    node: Arc<MemberContext<O>>,
+pub(crate) struct NodeKeys {
+    node: Arc<MemberContext>,
     /// Time until the certificate is looked at again.
     look: Option<TimerHandle>,
     /// Request to a primary for a certificate.
@@ -104,9 +102,9 @@ pub(crate) struct NodeKeys<O> {
     logins: BTreeMap<RegistryHost, RegistryLogin>,
 }
 
-impl<O: NodeDrivers> Actor for NodeKeys<O> {
+impl Actor for NodeKeys {
     type Msg = Msg;
-    type Args = Arc<MemberContext<O>>;
+    type Args = Arc<MemberContext>;
 
     async fn start(ctx: &ActorContext<Self>, node: Self::Args) -> Result<Self, Crash> {
         ctx.watch(node.published.cluster.subscribe(), || Msg::Changed);
@@ -146,7 +144,7 @@ impl<O: NodeDrivers> Actor for NodeKeys<O> {
     }
 }
 
-impl<O: NodeDrivers> NodeKeys<O> {
+impl NodeKeys {
     fn changed(&mut self, ctx: &ActorContext<Self>) {
         self.follow_keys(ctx);
         self.pin_nodes();
@@ -178,7 +176,7 @@ impl<O: NodeDrivers> NodeKeys<O> {
         if pins != self.pins {
             match self.node.home.keys() {
                 Ok(keys) => certificate::show(&self.node, &keys),
-                Err(_) => self.node.outside.net().pin(pins.clone()),
+                Err(_) => self.node.outside.net.pin(pins.clone()),
             }
             self.pins = pins;
         }
@@ -187,9 +185,9 @@ impl<O: NodeDrivers> NodeKeys<O> {
     /// Gives the node's images what the cluster is known by to registries, if that is news.
     fn learn_logins(&mut self) {
         let cluster = self.node.cluster();
-        let drivers = self.node.outside.drivers();
-        if !self.logins.iter().eq(cluster.registries.iter()) && !drivers.seal().is_sealed() {
-            logins::teach(drivers.images(), drivers.seal(), &cluster);
+        let drivers = &self.node.outside.drivers;
+        if !self.logins.iter().eq(cluster.registries.iter()) && !drivers.seal.is_sealed() {
+            logins::teach(&*drivers.images, &*drivers.seal, &cluster);
             let known = cluster.registries.iter().map(|(host, login)| (host.clone(), login.clone()));
             self.logins = known.collect();
         }

@@ -8,8 +8,6 @@ use std::sync::Arc;
 
 use mill_api::trust::SERVER_NAME;
 use mill_drivers::node_directory::{Subject, TlsPublicKey};
-use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
-use mill_drivers::seal::Seal as _;
 use mill_model::NodeId;
 use mill_rpc::v1;
 use mill_rpc::v1::certificates_client::CertificatesClient;
@@ -25,10 +23,10 @@ use crate::member::MemberContext;
 use crate::rpc::Caller;
 
 /// Signs certificates for other nodes, and unseals them.
-pub(crate) struct SigningService<O>(pub Arc<MemberContext<O>>);
+pub(crate) struct SigningService(pub Arc<MemberContext>);
 
 #[tonic::async_trait]
-impl<O: NodeDrivers> Certificates for SigningService<O> {
+impl Certificates for SigningService {
     async fn sign(&self, request: Request<v1::SignRequest>) -> Result<Response<v1::SignResponse>, Status> {
         let Caller(caller) = Caller::of(&request)?;
         let key = TlsPublicKey::from_bytes(&request.get_ref().public_key);
@@ -57,20 +55,15 @@ impl<O: NodeDrivers> Certificates for SigningService<O> {
         if !self.0.cluster().nodes.contains_key(&caller) {
             return Err(Status::permission_denied(format!("node {caller} isn't known here")));
         }
-        let root = self
-            .0
-            .outside
-            .drivers()
-            .seal()
-            .root()
-            .ok_or_else(|| Status::not_found("there is no root key"))?;
+        let root =
+            self.0.outside.drivers.seal.root().ok_or_else(|| Status::not_found("there is no root key"))?;
         let key = root.export().map_err(|error| Status::unavailable(error.to_string()))?;
         info!(node = %caller, "gave the root key to a node that is sealed");
         Ok(Response::new(v1::UnsealResponse { root_key: key.expose().clone() }))
     }
 }
 
-impl<O: NodeDrivers> NodeKeys<O> {
+impl NodeKeys {
     /// Has a primary sign a certificate, unless one is about to.
     pub(super) fn request_certificate(&mut self, ctx: &ActorContext<Self>) -> Result<(), RenewalError> {
         if self.signing.is_some() {
@@ -100,7 +93,7 @@ impl<O: NodeDrivers> NodeKeys<O> {
 }
 
 /// Asks one primary after the other until one signs by the present CA.
-async fn request<O: NodeDrivers>(node: &MemberContext<O>, key: &TlsPublicKey) -> v1::SignResponse {
+async fn request(node: &MemberContext, key: &TlsPublicKey) -> v1::SignResponse {
     let MemberContext { peers, timings, identity, .. } = node;
     for round in 0_usize.. {
         let state = node.cluster();

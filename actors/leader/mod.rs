@@ -55,34 +55,22 @@ pub enum Msg {
     },
 }
 
-pub struct Args<C, R> {
+#[derive(Clone)]
+pub struct Args {
     pub term: Term,
     /// Data that the log publishes: the state, and the log's interpretation of wall time.
     pub published: raft::PublishedState,
     pub raft: Address<raft::Msg>,
     /// The agents of the nodes that it gives orders to.
     pub agents: dispatch::AgentDirectory,
-    pub clock: C,
+    pub clock: Arc<dyn Clock>,
     /// Random parts of new ids.
-    pub random: R,
-}
-
-impl<C: Clone, R: Clone> Clone for Args<C, R> {
-    fn clone(&self) -> Self {
-        Self {
-            term: self.term,
-            published: self.published.clone(),
-            raft: self.raft.clone(),
-            agents: self.agents.clone(),
-            clock: self.clock.clone(),
-            random: self.random.clone(),
-        }
-    }
+    pub random: Arc<dyn Random>,
 }
 
 /// Decides and has it written.
-pub struct Leader<C, R> {
-    args: Args<C, R>,
+pub struct Leader {
+    args: Args,
     decided: u64,
     refused: u64,
     turn: DecisionTurn,
@@ -104,13 +92,9 @@ pub struct Leader<C, R> {
     given_up: DownNodes,
 }
 
-impl<C, R> Actor for Leader<C, R>
-where
-    C: Clock + Clone,
-    R: Random + Clone,
-{
+impl Actor for Leader {
     type Msg = Msg;
-    type Args = Args<C, R>;
+    type Args = Args;
 
     async fn start(ctx: &ActorContext<Self>, args: Self::Args) -> Result<Self, Crash> {
         let (fetches, down) = (watch::Sender::new(PrefetchPlans::default()), watch::Sender::default());
@@ -174,11 +158,7 @@ where
     }
 }
 
-impl<C, R> Leader<C, R>
-where
-    C: Clock + Clone,
-    R: Random + Clone,
-{
+impl Leader {
     fn fetched(
         &mut self,
         ctx: &ActorContext<Self>,
@@ -194,7 +174,7 @@ where
             return Ok(());
         }
         let cluster = Arc::clone(&self.args.published.cluster.borrow());
-        let now = self.args.published.stamps.now(&self.args.clock, ctx.timings(), &cluster);
+        let now = self.args.published.stamps.now(&*self.args.clock, ctx.timings(), &cluster);
         let down = self.args.published.down_nodes(ctx.timings());
         self.down.send_if_modified(|known| {
             let differs = **known != down;

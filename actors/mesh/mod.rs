@@ -77,9 +77,9 @@ pub struct MeshStatus {
 }
 
 #[derive(Clone)]
-pub struct Args<M> {
+pub struct Args {
     /// The kernel's end.
-    pub mesh: M,
+    pub mesh: Arc<dyn Driver>,
     pub identity: Identity,
     /// True if the node had the state before this daemon started.
     pub had_state: bool,
@@ -90,8 +90,8 @@ pub struct Args<M> {
     pub plane: Recipient<PlaneMesh>,
 }
 
-pub struct Mesh<M> {
-    args: Args<M>,
+pub struct Mesh {
+    args: Args,
     kind: MeshBackend,
     wanted: Arc<MeshSpec>,
     upkeep: Reconciler,
@@ -105,11 +105,11 @@ pub struct Mesh<M> {
     telling: Vec<TaskHandle>,
 }
 
-impl<M: Driver> Actor for Mesh<M> {
+impl Actor for Mesh {
     type Msg = Msg;
-    type Args = Args<M>;
+    type Args = Args;
 
-    async fn start(ctx: &ActorContext<Self>, args: Args<M>) -> Result<Self, Crash> {
+    async fn start(ctx: &ActorContext<Self>, args: Args) -> Result<Self, Crash> {
         let kind = args.mesh.kind().await?;
         info!(%kind, "mesh backend selected");
         ctx.watch(args.published.known.subscribe(), || Msg::Changed);
@@ -173,7 +173,7 @@ impl<M: Driver> Actor for Mesh<M> {
     }
 }
 
-impl<M: Driver> Mesh<M> {
+impl Mesh {
     /// Has it made as it should be.
     fn apply(&mut self, ctx: &ActorContext<Self>) -> Result<(), Crash> {
         let waited = self.begun.elapsed();
@@ -229,14 +229,14 @@ impl<M: Driver> Mesh<M> {
     }
 }
 
-impl<M> Args<M> {
+impl Args {
     fn has_state(&self) -> bool {
         self.published.known.borrow().nodes.contains_key(&self.identity.node)
     }
 }
 
 /// Returns the wanted settings of the interface and its peers.
-fn wanted<M>(args: &Args<M>, timings: &Timings) -> Result<MeshSpec, Crash> {
+fn wanted(args: &Args, timings: &Timings) -> Result<MeshSpec, Crash> {
     let Args { identity, published, .. } = args;
     let own = identity.mesh.ok_or_else(|| Crash::because("this node belongs to no mesh"))?;
     let key = args.keys.borrow().first().copied().ok_or_else(|| Crash::because("this node has no key"))?;

@@ -42,8 +42,8 @@ async fn node_that(
         Ok(())
     });
     let keys = watch::Sender::new(vec![MeshPublicKey::new([2; 32])]).subscribe();
-    let args = Args { mesh, identity, had_state, keys, published: published.clone(), plane };
-    let tree = ActorTree::start::<Mesh<FakeMesh>>("mesh", args, Arc::default()).await.unwrap();
+    let args = Args { mesh: Arc::new(mesh), identity, had_state, keys, published: published.clone(), plane };
+    let tree = ActorTree::start::<Mesh>("mesh", args, Arc::default()).await.unwrap();
     tokio::time::sleep(SOON).await;
     (tree, told)
 }

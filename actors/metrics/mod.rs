@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use mill_api::nodes::Usage;
-use mill_drivers::containers::{self, ContainerError, Containers as _, OomKills};
+use mill_drivers::containers::{self, ContainerError, OomKills};
 use mill_drivers::node_drivers::Drivers;
 use mill_model::{ContainerName, Millicores};
 use serde_json::{Value, json};
@@ -50,18 +50,18 @@ pub struct UsageSample {
     used: BTreeMap<ContainerName, containers::Usage>,
 }
 
-#[derive(Debug, Clone)]
-pub struct Args<D> {
+#[derive(Clone)]
+pub struct Args {
     /// The node's hands.
-    pub drivers: D,
+    pub drivers: Drivers,
     /// Channel on which the last sample is published.
     pub used: watch::Sender<Arc<ContainerUsage>>,
     /// Channel that changes when a process was killed for memory.
     pub oom_kills: watch::Sender<Arc<ContainerOomKills>>,
 }
 
-pub struct Metrics<D> {
-    args: Args<D>,
+pub struct Metrics {
+    args: Args,
     last: Option<UsageSample>,
     /// Looks in a row that came to nothing.
     failed: u32,
@@ -69,11 +69,11 @@ pub struct Metrics<D> {
     due: Option<TimerHandle>,
 }
 
-impl<D: Drivers> Actor for Metrics<D> {
+impl Actor for Metrics {
     type Msg = Msg;
-    type Args = Args<D>;
+    type Args = Args;
 
-    async fn start(ctx: &ActorContext<Self>, args: Args<D>) -> Result<Self, Crash> {
+    async fn start(ctx: &ActorContext<Self>, args: Args) -> Result<Self, Crash> {
         let looking = look(ctx, &args.drivers);
         Ok(Self { args, last: None, failed: 0, looking, due: None })
     }
@@ -96,8 +96,8 @@ impl<D: Drivers> Actor for Metrics<D> {
     }
 }
 
-fn look<D: Drivers>(ctx: &ActorContext<Metrics<D>>, drivers: &D) -> TaskHandle {
-    let containers = drivers.containers().clone();
+fn look(ctx: &ActorContext<Metrics>, drivers: &Drivers) -> TaskHandle {
+    let containers = drivers.containers.clone();
     let look = async move {
         let used = containers.usage().await?;
         Ok(UsageSample { at: Instant::now(), used })
@@ -105,7 +105,7 @@ fn look<D: Drivers>(ctx: &ActorContext<Metrics<D>>, drivers: &D) -> TaskHandle {
     ctx.spawn_task("look", look, Msg::Looked)
 }
 
-impl<D: Drivers> Metrics<D> {
+impl Metrics {
     fn looked(&mut self, seen: Result<UsageSample, ContainerError>) {
         match seen {
             Ok(seen) => {

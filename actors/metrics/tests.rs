@@ -1,7 +1,8 @@
 use std::time::Duration;
 
+use mill_drivers::containers::Containers as _;
 use mill_drivers::containers::{Launch, Script};
-use mill_drivers::node_drivers::Fakes;
+use mill_drivers::fakes::Fakes;
 use mill_model::{Bytes, Resources, Timings};
 
 use super::*;
@@ -37,8 +38,8 @@ async fn processor_time_is_the_mean_since_the_last_look_and_who_is_gone_is_not_s
     let mut used = sender.subscribe();
     let oom_kills = watch::Sender::new(Arc::default());
     let mut kills = oom_kills.subscribe();
-    let args = Args { drivers: fakes.clone(), used: sender, oom_kills };
-    let _tree = ActorTree::start::<Metrics<Fakes>>("metrics", args, Arc::clone(&timings)).await.unwrap();
+    let args = Args { drivers: fakes.drivers(), used: sender, oom_kills };
+    let _tree = ActorTree::start::<Metrics>("metrics", args, Arc::clone(&timings)).await.unwrap();
 
     let begun = Instant::now();
     assert_eq!(next(&mut used).await, [("web-aaaa.1".to_owned(), 250)]);

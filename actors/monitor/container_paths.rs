@@ -10,7 +10,6 @@ use mill_fsm::{Cluster, Node};
 use mill_model::container_network::VXLAN_PORT;
 
 use super::observer::Observer;
-use crate::backend::Backend;
 
 /// Servers outside the container network that are tried of each kind.
 const TARGETS_MAX: usize = 1;
@@ -31,11 +30,7 @@ pub(crate) enum Origins {
 }
 
 /// `None`: the node has no part in a container network.
-pub(crate) async fn finding<B: Backend>(
-    observer: &Observer<B>,
-    cluster: &Cluster,
-    origins: Origins,
-) -> Option<Finding> {
+pub(crate) async fn finding(observer: &Observer, cluster: &Cluster, origins: Origins) -> Option<Finding> {
     cluster.settings.container_network?;
     let here = observer.node_name();
     let down = observer.down();

@@ -15,18 +15,17 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tracing::info;
 
 use super::observer::Observer;
-use crate::backend::Backend;
 use crate::kit::{Job, JobResult};
 
 /// Pause between two attempts. A database is down meanwhile.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-pub(super) struct FailoverCheck<B> {
-    observer: Arc<Observer<B>>,
+pub(super) struct FailoverCheck {
+    observer: Arc<Observer>,
     due: Instant,
 }
 
-impl<B: Backend> Job for FailoverCheck<B> {
+impl Job for FailoverCheck {
     type Work = ();
 
     async fn next(&mut self) {
@@ -50,8 +49,8 @@ impl<B: Backend> Job for FailoverCheck<B> {
     }
 }
 
-impl<B: Backend> FailoverCheck<B> {
-    pub(super) fn new(observer: Arc<Observer<B>>) -> Self {
+impl FailoverCheck {
+    pub(super) fn new(observer: Arc<Observer>) -> Self {
         Self { observer, due: Instant::now() }
     }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mill_api::load::{Load, LoadPoint};
-use mill_drivers::containers::{Containers as _, Usage};
+use mill_drivers::containers::Usage;
 use mill_fsm::Cluster;
 use mill_model::traffic::Traffic;
 use mill_model::{ContainerName, Timestamp, Workload};
@@ -15,11 +15,10 @@ use tokio::time::{Instant, sleep};
 
 use super::load_history::Point;
 use super::observer::Observer;
-use crate::backend::Backend;
 use crate::kit::{Job, JobResult};
 
-pub(super) struct LoadRecorder<B> {
-    observer: Arc<Observer<B>>,
+pub(super) struct LoadRecorder {
+    observer: Arc<Observer>,
     before: Reading,
 }
 
@@ -31,8 +30,8 @@ struct Reading {
 }
 
 /// Adds this node's points of some workloads to the points of other nodes.
-pub(crate) fn sum_load<B: Backend>(
-    observer: &Observer<B>,
+pub(crate) fn sum_load(
+    observer: &Observer,
     others: Vec<Load>,
     is_wanted: impl Fn(&Workload) -> bool,
 ) -> Vec<LoadPoint> {
@@ -45,8 +44,8 @@ pub(crate) fn sum_load<B: Backend>(
     sums.into_values().collect()
 }
 
-impl<B: Backend> LoadRecorder<B> {
-    pub(super) fn new(observer: Arc<Observer<B>>) -> Self {
+impl LoadRecorder {
+    pub(super) fn new(observer: Arc<Observer>) -> Self {
         // After a restart, the counters have their values from long before.
         Self { observer, before: Reading { at: Instant::now(), containers: None, traffic: None } }
     }
@@ -56,7 +55,7 @@ impl<B: Backend> LoadRecorder<B> {
     }
 }
 
-impl<B: Backend> Job for LoadRecorder<B> {
+impl Job for LoadRecorder {
     type Work = Timestamp;
 
     async fn next(&mut self) -> Timestamp {
@@ -83,10 +82,10 @@ impl<B: Backend> Job for LoadRecorder<B> {
     }
 }
 
-async fn read<B: Backend>(observer: &Observer<B>, cluster: &Cluster) -> Reading {
+async fn read(observer: &Observer, cluster: &Cluster) -> Reading {
     let containers = match cluster.allocs.is_empty() {
         true => Some(BTreeMap::new()),
-        false => observer.backend.containers().usage().await.ok(),
+        false => observer.backend.drivers().containers.usage().await.ok(),
     };
     let traffic = match cluster.routed_hosts().is_empty() {
         true => Some(BTreeMap::new()),

@@ -37,7 +37,6 @@ pub(crate) use other_nodes::CALLER;
 pub(crate) use records::{Recent, Records};
 pub(crate) use shipping_tallies::shipping_warning;
 
-use crate::backend::Backend;
 use crate::kit::{Actor, ActorContext, ChildError, Crash, Job, Message};
 
 pub(crate) enum Msg {}
@@ -48,13 +47,13 @@ impl Message for Msg {
     }
 }
 
-pub(crate) struct Monitor<B>(Arc<Observer<B>>);
+pub(crate) struct Monitor(Arc<Observer>);
 
-impl<B: Backend> Actor for Monitor<B> {
+impl Actor for Monitor {
     type Msg = Msg;
-    type Args = Arc<Observer<B>>;
+    type Args = Arc<Observer>;
 
-    async fn start(ctx: &ActorContext<Self>, observer: Arc<Observer<B>>) -> Result<Self, Crash> {
+    async fn start(ctx: &ActorContext<Self>, observer: Arc<Observer>) -> Result<Self, Crash> {
         spawn(ctx, &observer, "failover-check", failover_check::FailoverCheck::new)?;
         spawn(ctx, &observer, "load", load::LoadRecorder::new)?;
         spawn(ctx, &observer, "log-shipping", shipping::LogShipping::new)?;
@@ -75,11 +74,11 @@ impl<B: Backend> Actor for Monitor<B> {
     }
 }
 
-fn spawn<B: Backend, J: Job>(
-    ctx: &ActorContext<Monitor<B>>,
-    observer: &Arc<Observer<B>>,
+fn spawn<J: Job>(
+    ctx: &ActorContext<Monitor>,
+    observer: &Arc<Observer>,
     name: &str,
-    create: fn(Arc<Observer<B>>) -> J,
+    create: fn(Arc<Observer>) -> J,
 ) -> Result<(), ChildError> {
     let observer = Arc::clone(observer);
     ctx.spawn_job(name, move || create(Arc::clone(&observer)))

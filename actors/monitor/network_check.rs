@@ -13,7 +13,6 @@ use tokio::time::sleep;
 
 use super::container_paths::{self, Origins};
 use super::observer::Observer;
-use crate::backend::Backend;
 use crate::kit::{Job, JobResult};
 
 /// Longest pause. The kernel reports no change of a provider's firewall, or of legacy iptables.
@@ -25,22 +24,22 @@ const SETTLE: Duration = Duration::from_secs(5);
 /// A VPN can bring hundreds of routes, and one remedy covers them all.
 const OVERLAPS_MAX: usize = 5;
 
-pub(super) struct NetworkCheck<B> {
-    observer: Arc<Observer<B>>,
+pub(super) struct NetworkCheck {
+    observer: Arc<Observer>,
     changes: watch::Receiver<()>,
     /// True if the last run found a blocked path. A single failure may be that of a container that was stopping.
     was_blocked: bool,
 }
 
-impl<B: Backend> NetworkCheck<B> {
-    pub(super) fn new(observer: Arc<Observer<B>>) -> Self {
+impl NetworkCheck {
+    pub(super) fn new(observer: Arc<Observer>) -> Self {
         let mut changes = observer.backend.network_changes();
         changes.mark_changed();
         Self { observer, changes, was_blocked: false }
     }
 }
 
-impl<B: Backend> Job for NetworkCheck<B> {
+impl Job for NetworkCheck {
     type Work = ();
 
     async fn next(&mut self) {

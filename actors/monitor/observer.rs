@@ -18,7 +18,7 @@ use crate::raft::{self, LogClient};
 use crate::rpc::Peers;
 
 /// The sources of a node's knowledge: the replicated state, gossip, its own machine and the other nodes.
-pub struct Observer<B> {
+pub struct Observer {
     pub(crate) about: DaemonInfo,
     /// `None` while the node belongs to no cluster.
     pub(crate) member: watch::Receiver<Option<Arc<Member>>>,
@@ -27,12 +27,12 @@ pub struct Observer<B> {
     pub(crate) raft: watch::Receiver<Option<Address<raft::Msg>>>,
     /// `None` while the node knows no others.
     pub(crate) peers: watch::Receiver<Option<Peers>>,
-    pub(crate) backend: B,
+    pub(crate) backend: Arc<dyn Backend>,
     pub(crate) timings: Arc<Timings>,
     pub(crate) records: Records,
 }
 
-impl<B: Backend> Observer<B> {
+impl Observer {
     /// The state as it is now.
     pub(crate) fn cluster(&self) -> Arc<Cluster> {
         Arc::clone(&self.published.cluster.borrow())

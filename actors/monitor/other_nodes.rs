@@ -12,13 +12,12 @@ use mill_model::{NodeId, NodeName, Timings};
 use tokio::time::timeout;
 
 use super::observer::Observer;
-use crate::backend::Backend;
 use crate::rpc::{GrpcStream, Peers};
 
 /// Header that names the original caller of a request. It is accepted only from nodes.
 pub(crate) const CALLER: HeaderName = HeaderName::from_static("mill-caller");
 
-impl<B: Backend> Observer<B> {
+impl Observer {
     /// Asks all other nodes at once, and returns the answers that come soon.
     pub(crate) async fn ask_other_nodes<T, F>(
         &self,

@@ -9,9 +9,8 @@ use mill_views::problems::{of_warning, seen_by};
 use super::observer::Observer;
 use super::shipping_tallies::shipping_warning;
 use super::{expiry, usage, volumes};
-use crate::backend::Backend;
 
-pub(crate) async fn of_cluster<B: Backend>(observer: &Observer<B>, cluster: &Cluster) -> Problems {
+pub(crate) async fn of_cluster(observer: &Observer, cluster: &Cluster) -> Problems {
     let others = observer.ask_other_nodes(cluster, |api, node| async move {
         Ok((node, api.call(status::PROBLEMS, &(), &()).await?.problems))
     });
@@ -34,7 +33,7 @@ pub(crate) fn of_state(view: &View<'_>) -> Vec<Problem> {
 }
 
 /// Returns the problems that only this node knows of.
-pub(crate) async fn of_node<B: Backend>(observer: &Observer<B>, cluster: &Cluster) -> Vec<Problem> {
+pub(crate) async fn of_node(observer: &Observer, cluster: &Cluster) -> Vec<Problem> {
     let here = observer.node_name();
     let (volumes, disks) =
         tokio::join!(volumes::own_warnings(observer, cluster), usage::own_disk_warnings(observer));

@@ -14,7 +14,6 @@ use mill_views::warnings::Warning;
 use tokio::time::timeout;
 
 use super::observer::Observer;
-use crate::backend::Backend;
 use crate::backups::store::OpenStore;
 use crate::kit::{Job, JobResult};
 
@@ -24,20 +23,20 @@ const INTERVAL: Duration = Duration::from_secs(3600);
 /// Pause after a failure. An admin who has mounted the directory waits for the warning to clear.
 const RETRY_INTERVAL: Duration = Duration::from_secs(15);
 
-pub(super) struct StoreCheck<B> {
-    observer: Arc<Observer<B>>,
+pub(super) struct StoreCheck {
+    observer: Arc<Observer>,
     /// The directory of the last check.
     checked: Option<String>,
     pause: Duration,
 }
 
-impl<B: Backend> StoreCheck<B> {
-    pub(super) const fn new(observer: Arc<Observer<B>>) -> Self {
+impl StoreCheck {
+    pub(super) const fn new(observer: Arc<Observer>) -> Self {
         Self { observer, checked: None, pause: INTERVAL }
     }
 }
 
-impl<B: Backend> Job for StoreCheck<B> {
+impl Job for StoreCheck {
     type Work = ();
 
     async fn next(&mut self) {
@@ -57,7 +56,8 @@ impl<B: Backend> Job for StoreCheck<B> {
         }
 
         // A sealed node has its own warning, and one that has just joined may not have the key yet.
-        let Ok(mut store) = OpenStore::of(&cluster, backend.stores(), backend.seal()) else {
+        let Ok(mut store) = OpenStore::of(&cluster, &backend.drivers().stores, &*backend.drivers().seal)
+        else {
             self.pause = RETRY_INTERVAL;
             records.store.send_replace(None);
             return Ok("waiting for the store's key".to_owned());
@@ -72,7 +72,7 @@ impl<B: Backend> Job for StoreCheck<B> {
     }
 }
 
-impl<B: Backend> StoreCheck<B> {
+impl StoreCheck {
     fn warning(&self, error: &StoreError) -> Warning {
         let node = self.observer.node_name();
         Warning::new(Alarm::StoreDirectory, &node, format!(": on {node}, {error}"))

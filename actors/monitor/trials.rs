@@ -22,7 +22,6 @@ use tracing::{info, warn};
 
 use super::observer::Observer;
 use super::{sum_load, usage};
-use crate::backend::Backend;
 use crate::kit::{Job, JobResult};
 
 /// A trial, by its deploy, its service and its beginning.
@@ -36,13 +35,13 @@ struct Evidence {
     old: RouteTraffic,
 }
 
-pub(super) struct Judge<B> {
-    observer: Arc<Observer<B>>,
+pub(super) struct Judge {
+    observer: Arc<Observer>,
     earlier: Option<(Instant, Top)>,
     evidence: BTreeMap<TrialId, Evidence>,
 }
 
-impl<B: Backend> Job for Judge<B> {
+impl Job for Judge {
     type Work = ();
 
     async fn next(&mut self) {
@@ -86,8 +85,8 @@ fn uncounted(top: &Top) -> Option<&NodeName> {
     top.nodes.iter().find(|node| may_serve(node.state) && !node.counts_requests).map(|node| &node.name)
 }
 
-impl<B: Backend> Judge<B> {
-    pub(super) const fn new(observer: Arc<Observer<B>>) -> Self {
+impl Judge {
+    pub(super) const fn new(observer: Arc<Observer>) -> Self {
         Self { observer, earlier: None, evidence: BTreeMap::new() }
     }
 

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use mill_api::routes::RouteTraffic;
 use mill_api::status::Alarm;
 use mill_api::top::{DiskSpace, Spent, Top, TopAlloc, TopNode};
-use mill_drivers::containers::{Containers as _, Usage};
+use mill_drivers::containers::Usage;
 use mill_fsm::Cluster;
 use mill_model::limits::{DISK_FILLING_PERCENT, DISK_FULL_PERCENT};
 use mill_model::text::space;
@@ -23,10 +23,10 @@ use tokio::time::Instant;
 
 use super::observer::Observer;
 use super::records::TimedUsage;
-use crate::backend::{Backend, DiskUse};
+use crate::backend::DiskUse;
 
 /// Returns the resource use of all nodes that answer.
-pub(crate) async fn of_cluster<B: Backend>(observer: &Observer<B>, cluster: &Cluster) -> Top {
+pub(crate) async fn of_cluster(observer: &Observer, cluster: &Cluster) -> Top {
     let others = observer.ask_other_nodes(cluster, |api, _| async move { api.top().await });
     let (others, mut top) = tokio::join!(others, of_node(observer, cluster));
     others.iter().for_each(|other| add(&mut top, other));
@@ -53,7 +53,7 @@ fn add(top: &mut Top, other: &Top) {
 }
 
 /// Warns of this node's disks. The warnings name no alloc, which might be of a project that the reader doesn't see.
-pub(crate) async fn own_disk_warnings<B: Backend>(observer: &Observer<B>) -> Vec<Warning> {
+pub(crate) async fn own_disk_warnings(observer: &Observer) -> Vec<Warning> {
     let disk = fresh(observer).await.disk;
     disk_warnings(&observer.node_name(), [disk.space, disk.volume_space], &ranking(&disk.shares))
 }
@@ -97,11 +97,11 @@ pub(crate) fn disk_warnings(
 }
 
 /// Returns the resource use of this node and of its own allocs.
-pub(crate) async fn of_node<B: Backend>(observer: &Observer<B>, cluster: &Cluster) -> Top {
+pub(crate) async fn of_node(observer: &Observer, cluster: &Cluster) -> Top {
     own(observer, cluster, &fresh(observer).await)
 }
 
-fn own<B: Backend>(observer: &Observer<B>, cluster: &Cluster, look: &TimedUsage) -> Top {
+fn own(observer: &Observer, cluster: &Cluster, look: &TimedUsage) -> Top {
     let since = look.at.duration_since(*observer.records.first_usage.get_or_init(|| look.at));
     let at_us = u64::try_from(since.as_micros()).unwrap_or(u64::MAX);
     let (view, here) = (observer.view(cluster), observer.node_name());
@@ -150,9 +150,9 @@ fn own<B: Backend>(observer: &Observer<B>, cluster: &Cluster, look: &TimedUsage)
 }
 
 /// The last look, or a new one when that is too old.
-async fn fresh<B: Backend>(observer: &Observer<B>) -> TimedUsage {
+async fn fresh(observer: &Observer) -> TimedUsage {
     let read = async {
-        let used = observer.backend.containers().usage().await;
+        let used = observer.backend.drivers().containers.usage().await;
         let used = used.map(Arc::new).map_err(|error| mill_drivers::error_chain(&error));
         let disk = Arc::new(observer.backend.disk_use().await);
         let requests = match observer.cluster().routed_hosts().is_empty() {

@@ -8,7 +8,6 @@ use mill_api::status::Alarm;
 use mill_api::volumes::{Volume, alarm};
 use mill_control::backups::is_excluded;
 use mill_control::backups::scheduled;
-use mill_drivers::volumes::StandbyCopies as _;
 use mill_fsm::Cluster;
 use mill_model::{NodeId, NodeName, VolumeId};
 use mill_views::View;
@@ -17,10 +16,9 @@ use mill_views::transfers::backup_status;
 use mill_views::warnings::Warning;
 
 use super::observer::Observer;
-use crate::backend::Backend;
 
 /// Adds what only this node knows of one of its volumes.
-pub(crate) async fn measure<B: Backend>(observer: &Observer<B>, volume: &mut Volume) {
+pub(crate) async fn measure(observer: &Observer, volume: &mut Volume) {
     show_running(volume, observer.backend.volume_progress().backup(&volume.id()));
     // With a leader, the confirmation is a matter of moments.
     volume.unconfirmed = observer.published.role.borrow().leader.is_none()
@@ -41,7 +39,7 @@ pub(crate) fn show_running(volume: &mut Volume, running: Option<RunningBackup>) 
 }
 
 /// Returns the warnings about volumes that only this node can give.
-pub(crate) async fn own_warnings<B: Backend>(observer: &Observer<B>, cluster: &Cluster) -> Vec<Warning> {
+pub(crate) async fn own_warnings(observer: &Observer, cluster: &Cluster) -> Vec<Warning> {
     let (view, here) = (observer.view(cluster), observer.node_name());
     let own = cluster.volumes.iter().filter(|(_, volume)| volume.node_name == here);
     let mut own: Vec<Volume> =
@@ -54,8 +52,8 @@ pub(crate) async fn own_warnings<B: Backend>(observer: &Observer<B>, cluster: &C
 }
 
 /// Lists the data that failovers have left on this node, as `NODE:PATH`.
-pub(crate) async fn diverged<B: Backend>(observer: &Observer<B>) -> Vec<(VolumeId, String)> {
-    let all = observer.backend.volumes().diverged().await.into_iter();
+pub(crate) async fn diverged(observer: &Observer) -> Vec<(VolumeId, String)> {
+    let all = observer.backend.drivers().volumes.diverged().await.into_iter();
     all.map(|(id, path)| (id, format!("{}:{}", observer.node_name(), path.display()))).collect()
 }
 
@@ -65,7 +63,7 @@ fn diverged_warning(id: &VolumeId, place: &str) -> Warning {
 }
 
 /// Describes the work on volumes that keeps failing on this node.
-pub(crate) fn stuck<B: Backend>(observer: &Observer<B>) -> BTreeMap<VolumeId, String> {
+pub(crate) fn stuck(observer: &Observer) -> BTreeMap<VolumeId, String> {
     let here = observer.node_name();
     let stuck = observer.backend.volume_progress().stuck().into_iter();
     stuck

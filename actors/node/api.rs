@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use mill_drivers::clock::Clock;
-use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
 use tokio::sync::watch;
 
 use super::Node;
@@ -13,14 +11,14 @@ use crate::http::{self, Http};
 use crate::kit::{ActorContext, Crash, Restart};
 use crate::monitor::{Monitor, Observer, Records};
 
-impl<O: NodeDrivers> Node<O> {
+impl Node {
     pub(super) fn open_api(&self, ctx: &ActorContext<Self>) -> Result<(), Crash> {
         let settings = &self.args.settings;
         let name = self.identity().map_or(&settings.name, |identity| &identity.name);
         let about = DaemonInfo {
             node: name.clone(),
             version: settings.version.clone(),
-            since: Clock::now(self.args.outside.drivers().clock()),
+            since: self.args.outside.drivers.clock.now(),
             data_dir: self.args.home.path().to_owned(),
             was: self.args.home.was(),
         };
@@ -41,18 +39,18 @@ impl<O: NodeDrivers> Node<O> {
             published: self.args.published.clone(),
             raft: self.channels.log.subscribe(),
             peers: self.channels.peers.subscribe(),
-            backend,
+            backend: Arc::new(backend),
             timings: Arc::clone(ctx.timings()),
             records: Records::default(),
         });
-        ctx.spawn_child::<Monitor<NodeBackend<O>>>("monitor", Arc::clone(&observer), Restart::Forever)?;
+        ctx.spawn_child::<Monitor>("monitor", Arc::clone(&observer), Restart::Forever)?;
         let args = http::Args {
             observer,
             socket: settings.socket.clone(),
             bound: watch::Sender::new(None),
             entrance: self.entrance.clone(),
         };
-        ctx.spawn_child::<Http<NodeBackend<O>>>("http", args, Restart::OnCrash)?;
+        ctx.spawn_child::<Http>("http", args, Restart::OnCrash)?;
         Ok(())
     }
 }

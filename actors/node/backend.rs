@@ -4,23 +4,22 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use futures::future::BoxFuture;
 use mill_api::daemon::{InitRequest, Initialized};
 use mill_api::doctor::Finding;
 use mill_api::join::{JoinCluster, JoinedCluster};
 use mill_api::recovery::{Restoration, RestoreRequest};
 use mill_api::{ApiError, Code};
-use mill_drivers::clock::Clock as _;
-use mill_drivers::datapath::{Datapath as _, Mode};
+use mill_drivers::datapath::Mode;
 use mill_drivers::datapath::{InputRules, PathReport, PathTargets};
 use mill_drivers::host;
 use mill_drivers::ingress::PortOutcome;
-use mill_drivers::mesh::{Mesh as _, Peers};
+use mill_drivers::logs::Logs;
+use mill_drivers::mesh::Peers;
 use mill_drivers::node_directory::{ClusterKeys, NodeDirectory};
 use mill_drivers::node_drivers::{Drivers, NodeDrivers};
-use mill_drivers::random::Random as _;
-use mill_drivers::seal::Seal as _;
-use mill_drivers::volumes::{VolumeStatus, Volumes as _};
+use mill_drivers::volumes::VolumeStatus;
 use mill_fsm::Command;
 use mill_model::isolation::RefusedAttempts;
 use mill_model::traffic::{IngressTraffic, RequestSpan};
@@ -46,9 +45,8 @@ use crate::{keys, mesh};
 pub type Doctor = Arc<dyn Fn() -> BoxFuture<'static, Vec<Finding>> + Send + Sync>;
 
 /// The node behind its API.
-#[derive(Clone)]
-pub struct NodeBackend<O> {
-    pub(super) outside: O,
+pub(super) struct NodeBackend {
+    pub(super) outside: NodeDrivers,
     pub(super) doctor: Doctor,
     pub(super) disk_survey: Arc<host::DiskSurvey>,
     pub(super) root: Address<Msg>,
@@ -61,56 +59,14 @@ pub struct NodeBackend<O> {
     pub(super) timings: Arc<mill_model::Timings>,
 }
 
-impl<O: NodeDrivers> Backend for NodeBackend<O> {
-    type Images = <O::Drivers as Drivers>::Images;
-    type Logs = O::Logs;
-    type Seal = <O::Drivers as Drivers>::Seal;
-    type Containers = <O::Drivers as Drivers>::Containers;
-    type Sockets = <O::Drivers as Drivers>::Sockets;
-    type Volumes = <O::Drivers as Drivers>::Volumes;
-    type Cloud = <O::Drivers as Drivers>::Cloud;
-    type Notifier = <O::Drivers as Drivers>::Notifier;
-    type Shipper = <O::Drivers as Drivers>::Shipper;
-    type Stores = <O::Drivers as Drivers>::Stores;
-
-    fn images(&self) -> &Self::Images {
-        self.outside.drivers().images()
+#[async_trait]
+impl Backend for NodeBackend {
+    fn drivers(&self) -> &Drivers {
+        &self.outside.drivers
     }
 
-    fn logs(&self) -> &O::Logs {
-        self.outside.logs()
-    }
-
-    fn seal(&self) -> &Self::Seal {
-        self.outside.drivers().seal()
-    }
-
-    fn containers(&self) -> &Self::Containers {
-        self.outside.drivers().containers()
-    }
-
-    fn sockets(&self) -> &Self::Sockets {
-        self.outside.drivers().sockets()
-    }
-
-    fn volumes(&self) -> &Self::Volumes {
-        self.outside.drivers().volumes()
-    }
-
-    fn stores(&self) -> &Self::Stores {
-        self.outside.drivers().stores()
-    }
-
-    fn cloud(&self) -> &Self::Cloud {
-        self.outside.drivers().cloud()
-    }
-
-    fn notifier(&self) -> &Self::Notifier {
-        self.outside.drivers().notifier()
-    }
-
-    fn shipper(&self) -> &Self::Shipper {
-        self.outside.drivers().shipper()
+    fn logs(&self) -> &Arc<dyn Logs> {
+        &self.outside.logs
     }
 
     fn confirmations(&self) -> &Confirmations {
@@ -122,18 +78,18 @@ impl<O: NodeDrivers> Backend for NodeBackend<O> {
     }
 
     fn draw(&self, bytes: &mut [u8]) -> Result<(), ApiError> {
-        self.outside.random().fill(bytes).map_err(|error| {
+        self.outside.random.fill(bytes).map_err(|error| {
             ApiError::new(Code::Unavailable, "failed to get random bytes from the system")
                 .because(error.to_string())
         })
     }
 
     fn now(&self) -> Timestamp {
-        self.outside.drivers().clock().now()
+        self.outside.drivers.clock.now()
     }
 
     fn moment(&self) -> LocalStatus {
-        let unmapped = match self.outside.drivers().datapath().mode() {
+        let unmapped = match self.outside.drivers.datapath.mode() {
             Mode::Kernel => None,
             Mode::Fallback { reason } => Some(reason),
         };
@@ -149,7 +105,7 @@ impl<O: NodeDrivers> Backend for NodeBackend<O> {
         let apart = pairs_apart(&seen);
         let backup_trouble = self.channels.backup_trouble.borrow().clone();
         let (silent_servers, is_sealed) =
-            (self.channels.silent_servers.borrow().clone(), self.seal().is_sealed());
+            (self.channels.silent_servers.borrow().clone(), self.drivers().seal.is_sealed());
         LocalStatus {
             pulls,
             ahead,
@@ -252,36 +208,36 @@ impl<O: NodeDrivers> Backend for NodeBackend<O> {
     }
 
     async fn refusals(&self, known: Vec<Workload>) -> Vec<RefusedAttempts> {
-        self.outside.drivers().datapath().refusals(known).await.unwrap_or_else(|error| {
+        self.outside.drivers.datapath.refusals(known).await.unwrap_or_else(|error| {
             tracing::debug!(%error, "refused connections can't be read");
             vec![]
         })
     }
 
     async fn probe_paths(&self, targets: PathTargets) -> Option<PathReport> {
-        let report = self.outside.drivers().datapath().probe_paths(targets).await;
+        let report = self.outside.drivers.datapath.probe_paths(targets).await;
         report.inspect_err(|error| tracing::warn!(%error, "the container network can't be probed")).ok()?
     }
 
     async fn input_rules(&self) -> Option<InputRules> {
-        self.outside.drivers().datapath().input_rules().await
+        self.outside.drivers.datapath.input_rules().await
     }
 
     fn network_changes(&self) -> tokio::sync::watch::Receiver<()> {
-        self.outside.drivers().datapath().network_changes()
+        self.outside.drivers.datapath.network_changes()
     }
 
     async fn routed_networks(&self) -> Vec<Ipv4Net> {
-        let networks = self.outside.mesh().networks().await;
+        let networks = self.outside.mesh.networks().await;
         networks.inspect_err(|error| tracing::warn!(%error, "the routes can't be listed")).unwrap_or_default()
     }
 
     async fn disk_use(&self) -> DiskUse {
-        disk_use::measure(self.outside.drivers(), self.home.path(), &self.disk_survey).await
+        disk_use::measure(&self.outside.drivers, self.home.path(), &self.disk_survey).await
     }
 
     async fn volume_status(&self, volume: &VolumeId) -> Option<VolumeStatus> {
-        self.outside.drivers().volumes().status(volume).await
+        self.outside.drivers.volumes.status(volume).await
     }
 
     async fn doctor(&self) -> Vec<Finding> {
@@ -317,7 +273,7 @@ fn away(error: &dyn std::error::Error) -> ApiError {
     ApiError::new(Code::Unavailable, "the plane did not answer").because(error.to_string())
 }
 
-impl<O> NodeBackend<O> {
+impl NodeBackend {
     /// The plane's tree, over a connection of its own: it is looked at rarely.
     fn plane_tree(&self) -> Result<introspect::Client, ApiError> {
         Ok(introspect::Client::new(self.plane_channel()?, self.timings.ask_deadline))

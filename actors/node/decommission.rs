@@ -11,12 +11,8 @@ use std::collections::BTreeSet;
 use mill_control::dispatch::{Inventory, NodeEvent, Refusal};
 use mill_control::leader::session::Session;
 use mill_control::prefetch::PrefetchPlan;
-use mill_drivers::clock::Clock as _;
 use mill_drivers::containers::{ContainerError, Containers};
-use mill_drivers::datapath::Datapath as _;
 use mill_drivers::error_chain;
-use mill_drivers::mesh::Mesh as _;
-use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
 use mill_fsm::Cluster;
 use mill_model::{NodeId, Term, Timings};
 use tokio::sync::mpsc;
@@ -32,7 +28,7 @@ use crate::recipient::Recipient;
 /// No leader's orders come after these.
 const LAST: Term = Term(u64::MAX);
 
-impl<O: NodeDrivers> Node<O> {
+impl Node {
     /// Begins to leave, if the cluster has removed this node.
     pub(super) fn leave_if_removed(&mut self, ctx: &ActorContext<Self>) {
         let Some(member) = &self.member else { return };
@@ -44,19 +40,19 @@ impl<O: NodeDrivers> Node<O> {
         }
         warn!(node = %identity.name, "this node was removed from its cluster; stopping its containers");
         let (agent, node, timings) = (member.agent.clone(), identity.node, ctx.timings().clone());
-        let (published, mesh) = (published.clone(), self.args.outside.mesh().clone());
-        let drivers = self.args.outside.drivers().clone();
+        let (published, mesh) = (published.clone(), self.args.outside.mesh.clone());
+        let drivers = self.args.outside.drivers.clone();
         let empty = async move {
             others_lead(&published, &timings).await;
             while let Err(error) = empty(&agent, node, &timings).await {
                 info!(%error, "this node's containers haven't stopped yet");
                 sleep(timings.leader_round).await;
             }
-            while let Err(error) = remove_leftovers(drivers.containers()).await {
+            while let Err(error) = remove_leftovers(&*drivers.containers).await {
                 info!(%error, "a container of this node can't be removed yet");
                 sleep(timings.leader_round).await;
             }
-            if let Err(error) = drivers.datapath().remove_network().await {
+            if let Err(error) = drivers.datapath.remove_network().await {
                 warn!(error = error_chain(&error), "the container network stays; `mill clean` removes it");
             }
             // The plane's end goes with the node's next life.
@@ -70,7 +66,7 @@ impl<O: NodeDrivers> Node<O> {
     /// Marks this node as one that belongs to no cluster any more, and begins a new life.
     pub(super) fn reset_identity(&self, ctx: &ActorContext<Self>) -> Result<(), Crash> {
         let Some(identity) = self.identity() else { return Ok(()) };
-        let now = self.args.outside.drivers().clock().now();
+        let now = self.args.outside.drivers.clock.now();
         let cluster = identity.cluster.get(..8).unwrap_or(&identity.cluster);
         let was = format!("it was {} of cluster {cluster}, and was removed from it at {now}", identity.name);
         self.args.home.leave(&was)?;
@@ -95,7 +91,7 @@ async fn others_lead(published: &PublishedState, timings: &Timings) {
 
 /// Removes containers that the agent doesn't know because their records are damaged. The node's next life has no agent that
 /// would find them.
-async fn remove_leftovers<C: Containers>(containers: &C) -> Result<(), ContainerError> {
+async fn remove_leftovers(containers: &dyn Containers) -> Result<(), ContainerError> {
     for name in containers.leftovers(&BTreeSet::new()).await? {
         containers.remove(&name).await?;
     }

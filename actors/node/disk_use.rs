@@ -4,22 +4,20 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use mill_api::top::DiskSpace;
-use mill_drivers::containers::Containers as _;
 use mill_drivers::host::{self, DiskShares, DiskSurvey};
-use mill_drivers::images::Images as _;
 use mill_drivers::node_drivers::Drivers;
-use mill_drivers::volumes::{self, EphemeralVolumes as _};
+use mill_drivers::volumes::{self};
 use mill_model::Bytes;
 use mill_model::limits::DISK_FILLING_PERCENT;
 
 use crate::backend::DiskUse;
 
-pub(super) async fn measure(drivers: &impl Drivers, home: &Path, survey: &DiskSurvey) -> DiskUse {
-    let mut allocs = drivers.scratch().used().await.unwrap_or_else(|error| {
+pub(super) async fn measure(drivers: &Drivers, home: &Path, survey: &DiskSurvey) -> DiskUse {
+    let mut allocs = drivers.scratch.used().await.unwrap_or_else(|error| {
         tracing::debug!(%error, "the disk use of ephemeral volumes can't be read");
         BTreeMap::new()
     });
-    for (container, layer) in drivers.containers().disk_use().await {
+    for (container, layer) in drivers.containers.disk_use().await {
         let used = allocs.entry(container.alloc).or_default();
         *used = Bytes(used.0.saturating_add(layer.0));
     }
@@ -27,7 +25,7 @@ pub(super) async fn measure(drivers: &impl Drivers, home: &Path, survey: &DiskSu
     let space = space_at(home);
     let mut shares = BTreeMap::new();
     if let Some(space) = space.filter(|space| space.percent() >= DISK_FILLING_PERCENT) {
-        let snapshots = drivers.images().disk().await.map(|disk| disk.path);
+        let snapshots = drivers.images.disk().await.map(|disk| disk.path);
         if let Some(found) = survey.get(home, snapshots).await {
             shares = by_kind(found, allocs.values().map(|bytes| bytes.0).sum(), space.used.0);
         }

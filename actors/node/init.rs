@@ -11,11 +11,9 @@ use mill_api::daemon::{InitRequest, Initialized};
 use mill_api::token::{SECRET_BYTES, TokenKind};
 use mill_api::trust::{Fingerprint, SERVER_NAME};
 use mill_api::{ApiError, Code, Token};
-use mill_drivers::clock::Clock as _;
 use mill_drivers::node_directory::{Identity, Keys, Subject};
-use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
-use mill_drivers::random::{Random, RandomError};
-use mill_drivers::seal::{RootKey, Seal as _, SealError};
+use mill_drivers::random::RandomError;
+use mill_drivers::seal::{RootKey, SealError};
 use mill_fsm::{Command, CommandOutput, NewToken, Rejected};
 use mill_model::networks::{host, is_reachable};
 use mill_model::{Networks, NodeId, Role, ShareScheme, TokenName};
@@ -53,7 +51,7 @@ pub(super) fn on_its_way() -> ApiError {
         .hint("try again in some seconds; `mill status` shows when it is done")
 }
 
-impl<O: NodeDrivers> Node<O> {
+impl Node {
     pub(super) async fn init(
         &mut self,
         ctx: &ActorContext<Self>,
@@ -74,7 +72,7 @@ impl<O: NodeDrivers> Node<O> {
             return Ok(());
         }
         let advertise = request.advertise.unwrap_or(self.args.settings.advertise);
-        let networks = match networks::choose(self.args.outside.mesh(), &request, advertise).await {
+        let networks = match networks::choose(&*self.args.outside.mesh, &request, advertise).await {
             Ok(networks) => networks,
             Err(refused) => {
                 reply.send(Err(refused));
@@ -92,7 +90,7 @@ impl<O: NodeDrivers> Node<O> {
 
     /// Returns the shares of a new root key. That of an earlier attempt is given up: its shares were never shown.
     fn make_root_key(&self, scheme: Option<ShareScheme>) -> Result<Vec<String>, Crash> {
-        let (seal, root) = (self.args.outside.drivers().seal(), scheme.map(|_| RootKey::generate()));
+        let (seal, root) = (&*self.args.outside.drivers.seal, scheme.map(|_| RootKey::generate()));
         let before = self.args.home.keys()?.cluster;
         let key = before.with_root(root.as_ref());
         if key != before {
@@ -119,13 +117,13 @@ impl<O: NodeDrivers> Node<O> {
         networks: &Networks,
     ) -> Result<Identity, Crash> {
         let mut id = [0; 16];
-        self.args.outside.random().fill(&mut id)?;
+        self.args.outside.random.fill(&mut id)?;
         let cluster = id.iter().map(|byte| format!("{byte:02x}")).collect();
         let name = request.name.unwrap_or_else(|| self.args.settings.name.clone());
         let mesh = networks.mesh.as_ref().and_then(|mesh| networks::place(mesh, host(mesh, FIRST.0)?));
         let instead_of = request.advertise.map(|_| self.args.settings.advertise);
         let identity = Identity { node: FIRST, name, cluster, advertise, instead_of, mesh, peers: vec![] };
-        let (now, life) = (self.args.outside.drivers().clock().now(), self.timings.certificate_life);
+        let (now, life) = (self.args.outside.drivers.clock.now(), self.timings.certificate_life);
         let subject = Subject { node: FIRST, name: SERVER_NAME, addresses: &[advertise, identity.address()] };
         self.args.home.save_identity(&identity, &Keys::make(&subject, now, life)?)?;
         Ok(identity)
@@ -144,7 +142,7 @@ impl<O: NodeDrivers> Node<O> {
         let ca = Fingerprint::of(&CertificateDer::from_pem_slice(keys.ca_certificate.as_bytes())?);
         let token = |kind| {
             let mut secret = [0; SECRET_BYTES];
-            self.args.outside.random().fill(&mut secret)?;
+            self.args.outside.random.fill(&mut secret)?;
             Ok::<_, RandomError>(Token::new(kind, secret, ca))
         };
         let (admin_token, join_token) = (token(TokenKind::Api)?, token(TokenKind::Join)?);
@@ -193,7 +191,7 @@ impl<O: NodeDrivers> Node<O> {
             role: Role::Join,
             grant: Default::default(),
             hash: token.secret_hash(),
-            expires_at: Some(self.args.outside.drivers().clock().now().after(life)),
+            expires_at: Some(self.args.outside.drivers.clock.now().after(life)),
             // Scripts make whole clusters with it.
             uses: None,
             by: "init".to_owned(),

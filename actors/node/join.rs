@@ -12,10 +12,7 @@ use mill_api::join::{Admitted, JoinCluster, JoinRequest, JoinedCluster};
 use mill_api::token::TokenKind;
 use mill_api::trust::{SERVER_NAME, Trust};
 use mill_api::{Api, ApiError, ClientError, Code};
-use mill_drivers::clock::Clock as _;
-use mill_drivers::mesh::Mesh as _;
 use mill_drivers::node_directory::{ClusterKeys, Identity, Subject, TlsPublicKey};
-use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
 use mill_drivers::seal::ClusterKey;
 use mill_fsm::level::LEVEL;
 use mill_model::SecretBox;
@@ -49,7 +46,7 @@ pub struct AdvertisedAddress {
     pub(super) instead_of: Option<std::net::IpAddr>,
 }
 
-impl<O: NodeDrivers> Node<O> {
+impl Node {
     pub(super) async fn join(
         &mut self,
         ctx: &ActorContext<Self>,
@@ -115,7 +112,7 @@ impl<O: NodeDrivers> Node<O> {
         let mesh_key = self.find_mesh_key().map_err(|error| keyless(&error))?;
         let tls_key = self.args.home.node_key().map_err(RenewalError::from);
         let tls_key = tls_key.and_then(|key| Ok(TlsPublicKey::of(&key)?)).map_err(|error| keyless(&error))?;
-        let mesh = self.args.outside.mesh();
+        let mesh = &*self.args.outside.mesh;
         let used = mesh.networks().await.map_err(|error| networks::unseen(&error))?;
         let advertise = request.advertise.unwrap_or(settings.advertise);
         if !mill_model::networks::is_reachable(&advertise) {
@@ -132,7 +129,7 @@ impl<O: NodeDrivers> Node<O> {
             labels: request.labels.clone(),
             mesh_key,
             tls_key: Some(tls_key.to_string()),
-            clock: self.args.outside.drivers().clock().now(),
+            clock: self.args.outside.drivers.clock.now(),
             networks: used,
             no_mesh: networks::problem(mesh).await,
         })
@@ -172,7 +169,7 @@ impl<O: NodeDrivers> Node<O> {
             cluster: ClusterKey::of_text(text(&admitted.cluster_key)),
         };
         let identity = Identity { node, name, cluster, advertise, instead_of, mesh, peers };
-        let now = self.args.outside.drivers().clock().now();
+        let now = self.args.outside.drivers.clock.now();
         let addresses = [advertise, identity.address()];
         let subject = Subject { node, name: SERVER_NAME, addresses: &addresses };
         let key = self.args.home.node_key()?;

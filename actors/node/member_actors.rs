@@ -3,15 +3,11 @@
 use std::num::NonZeroU16;
 use std::sync::Arc;
 
-use mill_drivers::datapath::{Datapath as _, MeshNet, NodeNet};
+use mill_drivers::datapath::{MeshNet, NodeNet};
 use mill_drivers::dns;
 use mill_drivers::images::BuildCaches;
-use mill_drivers::images::Images as _;
 use mill_drivers::mesh::{MeshError, MeshKeys, PlaneMesh};
 use mill_drivers::node_directory::{self, Identity, TlsPublicKey};
-use mill_drivers::node_drivers::{Drivers, NodeDrivers};
-use mill_drivers::random::Random as _;
-use mill_drivers::seal::Seal as _;
 use mill_gossip::machine_probes;
 use mill_model::networks::{is_reachable, unique_local};
 use mill_model::{MeshPublicKey, NodeId, mesh};
@@ -48,39 +44,38 @@ use crate::withdrawal::{Batches, Withdrawal};
 use crate::{alloc, jobs, plane_link, remote_agent};
 
 /// Actors of a node that has an identity.
-pub(super) struct MemberActors<O> {
-    pub(super) node: Arc<MemberContext<O>>,
+pub(super) struct MemberActors {
+    pub(super) node: Arc<MemberContext>,
     pub(super) raft: Address<raft::Msg>,
     pub(super) agent: Address<agent::Msg>,
     volumes: Address<volumes::Msg>,
     withdrawal: Withdrawal,
 }
 
-impl<O: NodeDrivers> Node<O> {
+impl Node {
     pub(super) fn start_member(&mut self, ctx: &ActorContext<Self>, identity: Identity) -> Result<(), Crash> {
         let node = self.install_keys(ctx, identity)?;
         let MemberContext { identity, published, peers, .. } = &*node;
         self.open_mesh(ctx, identity)?;
-        self.args.outside.drivers().images().know_cluster(Arc::new(ImageCopies::of(&node)));
+        self.args.outside.drivers.images.know_cluster(Arc::new(ImageCopies::of(&node)));
         let raft = raft::Args {
-            disk: self.args.outside.disk().clone(),
+            disk: self.args.outside.disk.clone(),
             directory: self.args.home.path().join(node_directory::LOG),
-            clock: self.args.outside.drivers().clock().clone(),
+            clock: self.args.outside.drivers.clock.clone(),
             node: identity.node,
             log: init::log_id(&identity.cluster),
             had_state: self.is_member,
             founds: identity.node == init::FIRST,
             peers: peers.clone(),
-            seed: self.args.outside.random().number()?,
+            seed: self.args.outside.random.number()?,
             published: published.clone(),
         };
-        let raft =
-            ctx.spawn_child::<Raft<O::Disk, <O::Drivers as Drivers>::Clock>>("raft", raft, Restart::OnCrash)?;
+        let raft = ctx.spawn_child::<Raft>("raft", raft, Restart::OnCrash)?;
         let link = self.link.clone();
         let streams = Recipient::new(move |news| link.tell(plane_link::Msg::Streams(news)));
         let oom_kills = watch::Sender::new(Arc::default());
         let home = alloc::AllocContext {
-            drivers: self.args.outside.drivers().clone(),
+            drivers: self.args.outside.drivers.clone(),
             node: identity.name.clone(),
             address: identity.address(),
             streams,
@@ -104,24 +99,24 @@ impl<O: NodeDrivers> Node<O> {
         let withdrawal = self.withdrawal(identity.node, peers.clone(), open_requests);
         let withdraw = withdrawal.clone().into_function();
         let args = agent::Args { home, pulls: self.channels.pulls.clone(), withdraw };
-        let agent = ctx.spawn_child::<Agent<O::Drivers>>("agent", args, Restart::OnCrash)?;
-        let (drivers, used) = (self.args.outside.drivers().clone(), self.channels.used.clone());
+        let agent = ctx.spawn_child::<Agent>("agent", args, Restart::OnCrash)?;
+        let (drivers, used) = (self.args.outside.drivers.clone(), self.channels.used.clone());
         let args = metrics::Args { drivers, used, oom_kills };
-        ctx.spawn_child::<Metrics<O::Drivers>>("metrics", args, Restart::Forever)?;
-        let drivers = self.args.outside.drivers().clone();
+        ctx.spawn_child::<Metrics>("metrics", args, Restart::Forever)?;
+        let drivers = self.args.outside.drivers.clone();
         let args = runtime_probe::Args { drivers, is_silent: published.is_runtime_silent.clone() };
-        ctx.spawn_child::<RuntimeProbe<O::Drivers>>("runtime-probe", args, Restart::Forever)?;
+        ctx.spawn_child::<RuntimeProbe>("runtime-probe", args, Restart::Forever)?;
         if let Some(plan) = self.args.backups.clone() {
-            let clock = self.args.outside.drivers().clock().clone();
+            let clock = self.args.outside.drivers.clock.clone();
             let (published, trouble) = (published.clone(), self.channels.backup_trouble.clone());
             let args = backups::Args { plan, clock, published, trouble };
-            ctx.spawn_child::<Backups<_>>("backups", args, Restart::Forever)?;
+            ctx.spawn_child::<Backups>("backups", args, Restart::Forever)?;
         }
         self.channels.peers.send_replace(Some(peers.clone()));
         let log = LogClient::new(raft.clone(), node.timings.write_deadline);
         let context = JobContext { node: Arc::clone(&node), log };
         jobs::start(ctx, &context)?;
-        let volumes = ctx.spawn_child::<Volumes<O>>("volumes", context, Restart::Forever)?;
+        let volumes = ctx.spawn_child::<Volumes>("volumes", context, Restart::Forever)?;
         self.channels.log.send_replace(Some(raft.clone()));
         let member = MemberActors { node, raft, agent, volumes, withdrawal };
         self.answer_nodes(ctx, &member)?;
@@ -134,10 +129,10 @@ impl<O: NodeDrivers> Node<O> {
         &self,
         ctx: &ActorContext<Self>,
         identity: Identity,
-    ) -> Result<Arc<MemberContext<O>>, Crash> {
+    ) -> Result<Arc<MemberContext>, Crash> {
         let Args { settings, home, outside, published, .. } = self.args.clone();
         // A node that has left a cluster and joined again would otherwise keep its former key.
-        outside.drivers().seal().reload();
+        outside.drivers.seal.reload();
         let (own_keys, timings) = (home.keys()?, Arc::clone(&self.timings));
         // Without a mesh the key is needed too: the cluster's new keys are encrypted for it.
         if identity.mesh.is_some() || is_reachable(&identity.address()) {
@@ -146,7 +141,7 @@ impl<O: NodeDrivers> Node<O> {
         let node = Arc::new(MemberContext {
             tls_key: TlsPublicKey::of(&own_keys.key)?.pin(),
             peers: Peers::new(
-                outside.net().clone(),
+                outside.net.clone(),
                 identity.address(),
                 published.known.subscribe(),
                 published.congestion_factor.subscribe(),
@@ -161,7 +156,7 @@ impl<O: NodeDrivers> Node<O> {
             timings,
         });
         keys::install(&node, &own_keys);
-        let keys = ctx.spawn_child::<NodeKeys<O>>("keys", Arc::clone(&node), Restart::Forever)?;
+        let keys = ctx.spawn_child::<NodeKeys>("keys", Arc::clone(&node), Restart::Forever)?;
         self.channels.keys.send_replace(Some(keys));
         Ok(node)
     }
@@ -170,7 +165,7 @@ impl<O: NodeDrivers> Node<O> {
     pub(super) fn find_mesh_key(&self) -> Result<MeshPublicKey, MeshError> {
         let keys = MeshKeys::of(self.args.home.path());
         let known = keys.public()?;
-        let known = if known.is_empty() { vec![keys.make(self.args.outside.random())?] } else { known };
+        let known = if known.is_empty() { vec![keys.make(&*self.args.outside.random)?] } else { known };
         self.channels.mesh_keys.send_replace(known);
         self.channels.mesh_keys.borrow().first().copied().ok_or_else(|| keys.none())
     }
@@ -189,7 +184,7 @@ impl<O: NodeDrivers> Node<O> {
 
     /// Before there is anything to map. Where the kernel can't, containers are still kept from what isn't theirs.
     fn map_ports(&self, ctx: &ActorContext<Self>, identity: &Identity) -> Result<(), Crash> {
-        let drivers = self.args.outside.drivers();
+        let drivers = &self.args.outside.drivers;
         let mesh = identity.mesh.map(|_| MeshNet {
             v6: unique_local(&identity.cluster, identity.node.0),
             interface: mesh::INTERFACE.to_owned(),
@@ -198,9 +193,9 @@ impl<O: NodeDrivers> Node<O> {
             .into_iter()
             .chain(identity.mesh.map(|_| mesh::PORT))
             .filter_map(NonZeroU16::new);
-        drivers.datapath().settle(NodeNet { address: identity.address(), mesh, own: own.collect() });
+        drivers.datapath.settle(NodeNet { address: identity.address(), mesh, own: own.collect() });
         let args = datapath::Args { drivers: drivers.clone() };
-        ctx.spawn_child::<Datapath<O::Drivers>>("datapath", args, Restart::Forever)?;
+        ctx.spawn_child::<Datapath>("datapath", args, Restart::Forever)?;
         let probes = ProbeTable {
             node: identity.node,
             listen: is_reachable(&identity.address()).then(|| identity.place(machine_probes::PORT)),
@@ -216,7 +211,7 @@ impl<O: NodeDrivers> Node<O> {
             installed: self.channels.installed.clone(),
             known_addresses: self.channels.known_addresses.clone(),
         };
-        ctx.spawn_child::<Services<O::Drivers>>("services", args, Restart::Forever)?;
+        ctx.spawn_child::<Services>("services", args, Restart::Forever)?;
         Ok(())
     }
 
@@ -227,20 +222,20 @@ impl<O: NodeDrivers> Node<O> {
         }
         let link = self.link.clone();
         let args = crate::mesh::Args {
-            mesh: self.args.outside.mesh().clone(),
+            mesh: self.args.outside.mesh.clone(),
             identity: identity.clone(),
             had_state: self.is_member,
             keys: self.channels.mesh_keys.subscribe(),
             published: self.args.published.clone(),
             plane: Recipient::new(move |carry| link.tell(plane_link::Msg::Mesh(carry))),
         };
-        let mesh = ctx.spawn_child::<crate::mesh::Mesh<O::Mesh>>("mesh", args, Restart::Forever)?;
+        let mesh = ctx.spawn_child::<crate::mesh::Mesh>("mesh", args, Restart::Forever)?;
         self.channels.mesh.send_replace(Some(mesh));
         Ok(())
     }
 
     /// Listens for other nodes and keeps up with them, where any could come: not on a machine that keeps to itself, as `mill dev` does.
-    fn answer_nodes(&self, ctx: &ActorContext<Self>, member: &MemberActors<O>) -> Result<(), Crash> {
+    fn answer_nodes(&self, ctx: &ActorContext<Self>, member: &MemberActors) -> Result<(), Crash> {
         let identity = &member.node.identity;
         let (node, address) = (identity.node, identity.address());
         if !is_reachable(&address) {
@@ -261,23 +256,23 @@ impl<O: NodeDrivers> Node<O> {
         let routes = routes.add_service(BlobsServer::new(ImageCopies::of(&member.node)));
         let routes = routes.add_service(TransfersServer::new(TransferService(member.volumes.clone())));
         let args = rpc::Args {
-            net: self.args.outside.net().clone(),
+            net: self.args.outside.net.clone(),
             at: identity.place(rpc::PORT),
             routes,
             cluster: published.known.subscribe(),
             congestion_factor: published.congestion_factor.subscribe(),
         };
-        ctx.spawn_child::<Rpc<O::Net>>("rpc", args, Restart::Forever)?;
+        ctx.spawn_child::<Rpc>("rpc", args, Restart::Forever)?;
         let args = gossip::Args {
-            net: self.args.outside.net().clone(),
+            net: self.args.outside.net.clone(),
             at: identity.place(gossip::PORT),
             node,
             seal: self.channels.gossip_seal.subscribe(),
-            random: self.args.outside.random().clone(),
+            random: self.args.outside.random.clone(),
             published: published.clone(),
             seen: self.channels.seen.clone(),
         };
-        ctx.spawn_child::<Gossip<O::Net, O::Random>>("gossip", args, Restart::Forever)?;
+        ctx.spawn_child::<Gossip>("gossip", args, Restart::Forever)?;
         Ok(())
     }
 
@@ -295,17 +290,13 @@ impl<O: NodeDrivers> Node<O> {
             published: self.args.published.clone(),
             raft: member.raft.clone(),
             agents,
-            clock: self.args.outside.drivers().clock().clone(),
-            random: self.args.outside.random().clone(),
+            clock: self.args.outside.drivers.clock.clone(),
+            random: self.args.outside.random.clone(),
         };
-        ctx.spawn_child::<Leader<<O::Drivers as Drivers>::Clock, O::Random>>(
-            "leader",
-            args,
-            Restart::OnCrash,
-        )?;
+        ctx.spawn_child::<Leader>("leader", args, Restart::OnCrash)?;
         let (outside, published) = (self.args.outside.clone(), self.args.published.clone());
         let args = certificates::Args { outside, published, raft: member.raft.clone() };
-        ctx.spawn_child::<Certificates<O>>("certificates", args, Restart::OnCrash)?;
+        ctx.spawn_child::<Certificates>("certificates", args, Restart::OnCrash)?;
         self.leads = Some(term);
         Ok(())
     }

@@ -29,7 +29,6 @@ use mill_api::daemon::{InitRequest, Initialized};
 use mill_api::join::{JoinCluster, JoinedCluster};
 use mill_api::recovery::{Restoration, RestoreRequest};
 use mill_drivers::containers::managed_containerd::OwnConfig;
-use mill_drivers::machine::HostNodeDrivers;
 use mill_drivers::mesh::PlaneMesh;
 use mill_drivers::node_directory::{Identity, NodeDirectory};
 use mill_drivers::node_drivers::NodeDrivers;
@@ -97,12 +96,12 @@ pub enum Msg {
 }
 
 #[derive(Clone)]
-pub struct Args<O> {
+pub struct Args {
     pub settings: Settings,
     /// The node's directory.
     pub home: Arc<NodeDirectory>,
     /// All that it touches.
-    pub outside: O,
+    pub outside: NodeDrivers,
     /// Channels on which the state and the role are published.
     pub published: PublishedState,
     /// A containerd of Mill's own to keep alive; `None`: the machine's is used.
@@ -119,20 +118,8 @@ pub struct Args<O> {
 ///
 /// # Errors
 /// The node's directory can't be read, or it holds an identity but lacks something that the identity needs.
-pub async fn start<O: NodeDrivers>(
-    args: Args<O>,
-    timings: Arc<Timings>,
-) -> Result<ActorTree<Msg>, StartError> {
-    ActorTree::start::<Node<O>>("daemon", args, timings).await
-}
-
-/// Starts a node on the real drivers. The future is boxed so that the actors are compiled here, and not again with each
-/// change of the program.
-pub fn start_on_host(
-    args: Args<HostNodeDrivers>,
-    timings: Arc<Timings>,
-) -> BoxFuture<'static, Result<ActorTree<Msg>, StartError>> {
-    Box::pin(start(args, timings))
+pub fn start(args: Args, timings: Arc<Timings>) -> BoxFuture<'static, Result<ActorTree<Msg>, StartError>> {
+    Box::pin(ActorTree::start::<Node>("daemon", args, timings))
 }
 
 /// Stops a node in order. A leader first hands over leadership, so that no client waits for an election.
@@ -158,15 +145,15 @@ pub async fn stop(
     stopped
 }
 
-pub struct Node<O> {
-    args: Args<O>,
+pub struct Node {
+    args: Args,
     timings: Arc<Timings>,
     link: Address<plane_link::Msg>,
     channels: Arc<Channels>,
     /// API requests that other nodes pass on to this one. It holds the API server, which holds the channels.
     entrance: InternodeListener,
     /// `None` until the node has an identity.
-    member: Option<MemberActors<O>>,
+    member: Option<MemberActors>,
     /// True if the node's membership is recorded on disk.
     is_member: bool,
     leads: Option<mill_model::Term>,
@@ -176,9 +163,9 @@ pub struct Node<O> {
     farewell: Option<TaskHandle>,
 }
 
-impl<O: NodeDrivers> Actor for Node<O> {
+impl Actor for Node {
     type Msg = Msg;
-    type Args = Args<O>;
+    type Args = Args;
 
     async fn start(ctx: &ActorContext<Self>, args: Self::Args) -> Result<Self, Crash> {
         if let Some(own) = args.containerd.clone() {
@@ -256,7 +243,7 @@ impl<O: NodeDrivers> Actor for Node<O> {
     }
 }
 
-impl<O: NodeDrivers> Node<O> {
+impl Node {
     fn identity(&self) -> Option<&Identity> {
         self.member.as_ref().map(|member| &member.node.identity)
     }
@@ -298,16 +285,16 @@ impl<O: NodeDrivers> Node<O> {
     }
 }
 
-fn link_plane<O: NodeDrivers>(
-    ctx: &ActorContext<Node<O>>,
-    args: &Args<O>,
+fn link_plane(
+    ctx: &ActorContext<Node>,
+    args: &Args,
     served: &watch::Sender<ServedIngress>,
 ) -> Result<Address<plane_link::Msg>, Crash> {
     let plane = plane_link::Args {
-        logs: args.outside.logs().clone(),
-        plane: args.outside.plane().clone(),
+        logs: args.outside.logs.clone(),
+        plane: args.outside.plane.clone(),
         socket: args.plane_socket.clone(),
         served: served.clone(),
     };
-    Ok(ctx.spawn_child::<PlaneLink<O::Logs, O::Plane>>("plane-link", plane, Restart::Forever)?)
+    Ok(ctx.spawn_child::<PlaneLink>("plane-link", plane, Restart::Forever)?)
 }

@@ -14,8 +14,8 @@ use crate::kit::Crash;
 ///
 /// # Errors
 /// This machine uses them already, or can have no mesh.
-pub(super) async fn choose<M: Mesh>(
-    mesh: &M,
+pub(super) async fn choose(
+    mesh: &dyn Mesh,
     request: &InitRequest,
     advertise: IpAddr,
 ) -> Result<Networks, ApiError> {
@@ -62,7 +62,7 @@ pub(super) async fn choose<M: Mesh>(
 }
 
 /// Returns the reason that this machine can't take part in any mesh. `None` if it can.
-pub(super) async fn problem<M: Mesh>(mesh: &M) -> Option<String> {
+pub(super) async fn problem(mesh: &dyn Mesh) -> Option<String> {
     mesh.kind().await.err().map(|error| Crash::from(error).to_string())
 }
 

@@ -11,12 +11,8 @@ use mill_api::{ApiError, Code};
 use mill_control::backups::recovery;
 use mill_control::replica::{Config, Replica};
 use mill_control::restore::{MoveError, move_to, rehearse};
-use mill_drivers::clock::Clock as _;
-use mill_drivers::disk::{Directory as _, Disk as _, DiskError};
-use mill_drivers::mesh::Mesh as _;
+use mill_drivers::disk::DiskError;
 use mill_drivers::node_directory::{self, Identity};
-use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
-use mill_drivers::random::Random as _;
 use mill_fsm::{Admission, Cluster};
 use mill_model::node::NodeFacts;
 use mill_model::{Labels, NodeId, Roles, Timestamp};
@@ -34,7 +30,7 @@ struct MovedCluster {
     answer: Restoration,
 }
 
-impl<O: NodeDrivers> Node<O> {
+impl Node {
     pub(super) async fn restore(
         &mut self,
         ctx: &ActorContext<Self>,
@@ -120,9 +116,9 @@ impl<O: NodeDrivers> Node<O> {
             offer: Default::default(),
         };
         let mut key = [0; 32];
-        self.args.outside.random().fill(&mut key).map_err(|error| unusable(error.to_string()))?;
+        self.args.outside.random.fill(&mut key).map_err(|error| unusable(error.to_string()))?;
         let new = Admission { key, facts, labels: Labels::new(), replaces: None, token: None };
-        let now = self.args.outside.drivers().clock().now();
+        let now = self.args.outside.drivers.clock.now();
         let (mut state, id) =
             moved_state(state, new, request, now).map_err(|error| unusable(error.to_string()))?;
         let node = state.nodes.get(&id).cloned().ok_or_else(|| unusable("it has no nodes".to_owned()))?;
@@ -148,7 +144,7 @@ impl<O: NodeDrivers> Node<O> {
 
     /// Checks that this machine can take part in the cluster's networks.
     async fn fits(&self, cluster: &Cluster) -> Result<(), ApiError> {
-        let mesh = self.args.outside.mesh();
+        let mesh = &*self.args.outside.mesh;
         let refused = |why: String| {
             ApiError::new(Code::Conflict, "this machine can't use the cluster's networks").because(why)
         };
@@ -166,11 +162,10 @@ impl<O: NodeDrivers> Node<O> {
 
     /// Writes a log that begins with this state and has this node as its only voter.
     async fn write_first_log(&self, state: &Cluster, node: NodeId) -> Result<(), Crash> {
-        let config = Config::new(node.0, self.args.outside.random().number()?);
+        let config = Config::new(node.0, self.args.outside.random.number()?);
         let mut first = Replica::bootstrap(&config, log_id(&state.id), state.to_snapshot())?;
         let ops = first.effects().write.map(|batch| batch.ops).unwrap_or_default();
-        let (disk, path) =
-            (self.args.outside.disk().clone(), self.args.home.path().join(node_directory::LOG));
+        let (disk, path) = (self.args.outside.disk.clone(), self.args.home.path().join(node_directory::LOG));
         let write = move || -> Result<(), DiskError> {
             let mut directory = disk.open(&path)?;
             ops.iter().try_for_each(|op| directory.perform(op))

@@ -29,11 +29,11 @@ mod tunnel;
 mod wire;
 
 use std::io;
-use std::marker::PhantomData;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use mill_drivers::cgroups::Freezer;
 use mill_drivers::dns;
 use mill_drivers::ingress::Ingress;
@@ -93,18 +93,19 @@ pub enum PlaneError {
 ///
 /// # Errors
 /// Another plane has the directory; the socket or the disk refuses.
-pub async fn start<L: Logs, M: Mesh, I: Ingress>(
+pub fn start(
     config: Config,
-    logs: L,
-    mesh: M,
-    ingress: I,
+    logs: Arc<dyn Logs>,
+    mesh: Arc<dyn Mesh>,
+    ingress: Arc<dyn Ingress>,
     timings: Arc<Timings>,
-) -> Result<ActorTree<Msg>, PlaneError> {
-    let lock = Lock::take(&config.data.join("lock")).map_err(|source| PlaneError::Directory { source })?;
-    let args = Args { config, logs, mesh, ingress, _lock: Arc::new(lock) };
-    ActorTree::start::<Plane<L, M, I>>("plane", args, timings)
-        .await
-        .map_err(|source| PlaneError::Start { source })
+) -> BoxFuture<'static, Result<ActorTree<Msg>, PlaneError>> {
+    Box::pin(async move {
+        let lock =
+            Lock::take(&config.data.join("lock")).map_err(|source| PlaneError::Directory { source })?;
+        let args = Args { config, logs, mesh, ingress, _lock: Arc::new(lock) };
+        ActorTree::start::<Plane>("plane", args, timings).await.map_err(|source| PlaneError::Start { source })
+    })
 }
 
 /// The runtime that a plane's process wants: one thread, and few that wait for the disk.
@@ -128,35 +129,34 @@ pub enum Msg {
 }
 
 #[derive(Clone)]
-pub struct Args<L, M, I> {
+pub struct Args {
     config: Config,
-    logs: L,
-    mesh: M,
-    ingress: I,
+    logs: Arc<dyn Logs>,
+    mesh: Arc<dyn Mesh>,
+    ingress: Arc<dyn Ingress>,
     /// Held for as long as the tree has a life to begin.
     _lock: Arc<Lock>,
 }
 
 /// The room at the root.
-pub struct Plane<L, M, I> {
+pub struct Plane {
     config: Config,
     progress: watch::Receiver<Progress>,
     _serving: TaskHandle,
-    _drivers: PhantomData<(L, M, I)>,
 }
 
-impl<L: Logs, M: Mesh, I: Ingress> kit::Actor for Plane<L, M, I> {
+impl kit::Actor for Plane {
     type Msg = Msg;
-    type Args = Args<L, M, I>;
+    type Args = Args;
 
-    async fn start(ctx: &ActorContext<Self>, args: Args<L, M, I>) -> Result<Self, Crash> {
+    async fn start(ctx: &ActorContext<Self>, args: Args) -> Result<Self, Crash> {
         let (published, tables_seen) = watch::channel(Arc::default());
         let (progress, progress_seen) = watch::channel(Progress::default());
         let kept = AtomicFile::at(args.config.data.join("tables"));
         let tables =
             ctx.spawn_child::<tables::Keeper>("tables", tables::Args { kept, published }, Restart::OnCrash)?;
         let args_of_tunnel = tunnel::Args { mesh: args.mesh, tables: tables_seen.clone() };
-        let tunnel = ctx.spawn_child::<Tunnel<M>>("tunnel", args_of_tunnel, Restart::Forever)?;
+        let tunnel = ctx.spawn_child::<Tunnel>("tunnel", args_of_tunnel, Restart::Forever)?;
         let (trouble, ingress_trouble) = watch::channel(None);
         let ingress = args.ingress.clone();
         let traffic = Arc::new(move || ingress.traffic());
@@ -170,7 +170,7 @@ impl<L: Logs, M: Mesh, I: Ingress> kit::Actor for Plane<L, M, I> {
             async move { ingress.ports().await }.boxed()
         });
         let args_of_ingress = ingress::Args { ingress: args.ingress, tables: tables_seen.clone(), trouble };
-        ctx.spawn_child::<ingress::Ingress<I>>("ingress", args_of_ingress, Restart::Forever)?;
+        ctx.spawn_child::<ingress::Ingress>("ingress", args_of_ingress, Restart::Forever)?;
         let (address, name_server) = watch::channel(None);
         let server = Arc::clone(&args.config.name_server);
         let args_of_name_server = name_server::Args { tables: tables_seen.clone(), address, server };
@@ -184,7 +184,7 @@ impl<L: Logs, M: Mesh, I: Ingress> kit::Actor for Plane<L, M, I> {
             ctx.spawn_job("firewall", move || firewall::Firewall::new(state.clone()))?;
         }
         let readers = logs::Args { logs: args.logs, tables: tables_seen, progress };
-        ctx.spawn_child::<Readers<L>>("logs", readers, Restart::OnCrash)?;
+        ctx.spawn_child::<Readers>("logs", readers, Restart::OnCrash)?;
         let listener = listen(&args.config.socket)?;
         let rpc = rpc::Rpc {
             tables,
@@ -204,7 +204,7 @@ impl<L: Logs, M: Mesh, I: Ingress> kit::Actor for Plane<L, M, I> {
             .add_service(introspect::Service::server(move || Some(tree.clone())))
             .serve_with_incoming(UnixListenerStream::new(listener));
         let _serving = ctx.spawn_task("serve", server, Msg::Served);
-        Ok(Self { config: args.config, progress: progress_seen, _serving, _drivers: PhantomData })
+        Ok(Self { config: args.config, progress: progress_seen, _serving })
     }
 
     async fn handle(&mut self, _me: &ActorContext<Self>, msg: Msg) -> Result<(), Crash> {

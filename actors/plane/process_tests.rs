@@ -35,16 +35,16 @@ fn be_a_plane_if_told() {
         data: node.join("plane"),
         socket: node.join("plane.sock"),
         name_server: Arc::new(FakeNameServer),
-        probes: ProbeServer::new(FakeNet::default(), |_| None),
+        probes: ProbeServer::new(Arc::new(FakeNet::default()), |_| None),
         datapath_state: None,
         freezer: Arc::new(FakeContainers::default()),
     };
     runtime(&Timings::default()).unwrap().block_on(async {
         let plane = start(
             config,
-            logs(&node),
-            FakeMesh::default(),
-            FakeIngress::default(),
+            Arc::new(logs(&node)),
+            Arc::new(FakeMesh::default()),
+            Arc::new(FakeIngress::default()),
             Arc::new(Timings::default()),
         )
         .await

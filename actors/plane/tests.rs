@@ -8,7 +8,7 @@ use std::time::Duration;
 use mill_drivers::containers::FakeContainers;
 use mill_drivers::dns::FakeNameServer;
 use mill_drivers::ingress::FakeIngress;
-use mill_drivers::logs::{FileLogs, HeldPipe, Logs as _, Query, Stream, StreamName};
+use mill_drivers::logs::{FileLogs, Logs as _, PipeHandle, Query, Stream, StreamName};
 use mill_drivers::mesh::FakeMesh;
 use mill_drivers::net::FakeNet;
 use mill_model::{Incarnation, Timestamp};
@@ -43,7 +43,7 @@ impl Node {
             data: self.path().join("plane"),
             socket: self.path().join("plane.sock"),
             name_server: Arc::new(FakeNameServer),
-            probes: ProbeServer::new(FakeNet::default(), |_| None),
+            probes: ProbeServer::new(Arc::new(FakeNet::default()), |_| None),
             datapath_state: None,
             freezer: Arc::new(FakeContainers::default()),
         }
@@ -52,9 +52,9 @@ impl Node {
     async fn plane(&self) -> ActorTree<Msg> {
         start(
             self.config(),
-            self.logs(),
-            FakeMesh::default(),
-            FakeIngress::default(),
+            Arc::new(self.logs()),
+            Arc::new(FakeMesh::default()),
+            Arc::new(FakeIngress::default()),
             Arc::new(Timings::default()),
         )
         .await
@@ -106,7 +106,7 @@ struct Container {
     name: StreamName,
     fifo: PathBuf,
     writer: std::fs::File,
-    _held: HeldPipe,
+    _held: PipeHandle,
 }
 
 fn tables(revision: u64, streams: &[(&Container, bool)]) -> v1::SetTablesRequest {
@@ -204,9 +204,9 @@ async fn a_second_plane_on_the_same_directory_is_refused() {
     let plane = node.plane().await;
     let second = start(
         node.config(),
-        node.logs(),
-        FakeMesh::default(),
-        FakeIngress::default(),
+        Arc::new(node.logs()),
+        Arc::new(FakeMesh::default()),
+        Arc::new(FakeIngress::default()),
         Arc::new(Timings::default()),
     )
     .await;

@@ -85,19 +85,19 @@ pub struct ServedIngress {
 }
 
 #[derive(Clone)]
-pub struct Args<L, O> {
-    pub logs: L,
+pub struct Args {
+    pub logs: Arc<dyn Logs>,
     /// The plane's program.
-    pub plane: O,
+    pub plane: Arc<dyn Launcher>,
     /// Path of the data plane's socket.
     pub socket: PathBuf,
     /// Told how far the plane serves the routes.
     pub served: watch::Sender<ServedIngress>,
 }
 
-pub struct PlaneLink<L: Logs, O> {
-    args: Args<L, O>,
-    streams: Streams<L>,
+pub struct PlaneLink {
+    args: Args,
+    streams: Streams,
     mesh: PlaneMesh,
     /// `None`: the daemon doesn't know the routes yet.
     ingress: Option<Arc<IngressTable>>,
@@ -125,10 +125,10 @@ pub struct PlaneLink<L: Logs, O> {
     again: Option<TimerHandle>,
 }
 
-type Hand<L, O> = ActorContext<PlaneLink<L, O>>;
+type Hand = ActorContext<PlaneLink>;
 
-impl<L: Logs, O: Launcher> PlaneLink<L, O> {
-    fn connect(&mut self, ctx: &Hand<L, O>) {
+impl PlaneLink {
+    fn connect(&mut self, ctx: &Hand) {
         self.args.served.send_modify(|served| served.table = None);
         self.plane = None;
         self.sending = None;
@@ -136,11 +136,7 @@ impl<L: Logs, O: Launcher> PlaneLink<L, O> {
         self.busy = Some(ctx.spawn_task("connect", reach, Msg::Connected));
     }
 
-    async fn connected(
-        &mut self,
-        ctx: &Hand<L, O>,
-        result: Result<NewConnection, LinkError>,
-    ) -> Result<(), Crash> {
+    async fn connected(&mut self, ctx: &Hand, result: Result<NewConnection, LinkError>) -> Result<(), Crash> {
         let NewConnection { plane, followed } = match result {
             Ok(connected) => connected,
             Err(error) => {
@@ -163,14 +159,14 @@ impl<L: Logs, O: Launcher> PlaneLink<L, O> {
     }
 
     /// Starts a plane unless one is starting. If another runs after all, ours leaves by itself.
-    fn start_plane(&mut self, ctx: &Hand<L, O>) {
+    fn start_plane(&mut self, ctx: &Hand) {
         if !std::mem::replace(&mut self.is_starting, true) {
             let plane = self.args.plane.clone();
             self.running = Some(ctx.spawn_task("plane", async move { plane.run().await }, Msg::PlaneEnded));
         }
     }
 
-    fn try_again(&mut self, ctx: &Hand<L, O>) {
+    fn try_again(&mut self, ctx: &Hand) {
         self.plane = None;
         self.sending = None;
         self.busy = None;
@@ -180,7 +176,7 @@ impl<L: Logs, O: Launcher> PlaneLink<L, O> {
 
     async fn followed(
         &mut self,
-        ctx: &Hand<L, O>,
+        ctx: &Hand,
         result: Result<StatusSubscription, LinkError>,
     ) -> Result<(), Crash> {
         match result {
@@ -215,7 +211,7 @@ impl<L: Logs, O: Launcher> PlaneLink<L, O> {
     }
 
     /// Sends the tables if they have changed, one at a time.
-    fn send(&mut self, ctx: &Hand<L, O>) {
+    fn send(&mut self, ctx: &Hand) {
         let Some(plane) = self.plane.as_ref().filter(|_| self.changed && self.sending.is_none()) else {
             return;
         };
@@ -235,7 +231,7 @@ impl<L: Logs, O: Launcher> PlaneLink<L, O> {
         self.sent_dns.clone_from(&self.dns);
     }
 
-    fn sent(&mut self, ctx: &Hand<L, O>, result: Result<u64, LinkError>) {
+    fn sent(&mut self, ctx: &Hand, result: Result<u64, LinkError>) {
         self.sending = None;
         match result {
             Ok(revision) => {
@@ -273,7 +269,7 @@ impl<L: Logs, O: Launcher> PlaneLink<L, O> {
         Ok(())
     }
 
-    async fn news(&mut self, ctx: &Hand<L, O>, news: alloc::OutputEvent) {
+    async fn news(&mut self, ctx: &Hand, news: alloc::OutputEvent) {
         match news {
             alloc::OutputEvent::Open { name, workload, log_size, reply } => {
                 // The container starts without waiting for a plane: its pipes are held here.
@@ -300,11 +296,11 @@ impl<L: Logs, O: Launcher> PlaneLink<L, O> {
     }
 }
 
-impl<L: Logs, O: Launcher> kit::Actor for PlaneLink<L, O> {
+impl kit::Actor for PlaneLink {
     type Msg = Msg;
-    type Args = Args<L, O>;
+    type Args = Args;
 
-    async fn start(ctx: &Hand<L, O>, args: Args<L, O>) -> Result<Self, Crash> {
+    async fn start(ctx: &Hand, args: Args) -> Result<Self, Crash> {
         let streams = Streams::found(args.logs.clone()).await?;
         let mut state = Self {
             args,
@@ -331,7 +327,7 @@ impl<L: Logs, O: Launcher> kit::Actor for PlaneLink<L, O> {
         Ok(state)
     }
 
-    async fn handle(&mut self, ctx: &Hand<L, O>, msg: Msg) -> Result<(), Crash> {
+    async fn handle(&mut self, ctx: &Hand, msg: Msg) -> Result<(), Crash> {
         match msg {
             Msg::Streams(news) => self.news(ctx, news).await,
             Msg::Mesh(carry) => {

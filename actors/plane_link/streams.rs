@@ -1,10 +1,11 @@
 //! Tracks the existing streams and the processes that hold their pipes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use mill_control::node::Outputs;
 use mill_drivers::error_chain;
-use mill_drivers::logs::{LogError, Logs, Stream, StreamName};
+use mill_drivers::logs::{LogError, Logs, PipeHandle, Stream, StreamName};
 use mill_model::{AllocId, Bytes, ContainerName, Workload};
 use mill_rpc::v1;
 use tracing::warn;
@@ -13,8 +14,8 @@ use crate::alloc::OutputPipes;
 use crate::plane::{LogStream, stream_name};
 
 /// A stream that isn't drained.
-struct Open<H> {
-    _held: H,
+struct Open {
+    _held: PipeHandle,
     /// An earlier daemon's: this one doesn't know what that told the plane.
     found: bool,
     ended: bool,
@@ -23,16 +24,16 @@ struct Open<H> {
 }
 
 /// All streams that aren't drained.
-pub(super) struct Streams<L: Logs> {
-    logs: L,
-    open: BTreeMap<StreamName, Open<L::PipeHandle>>,
+pub(super) struct Streams {
+    logs: Arc<dyn Logs>,
+    open: BTreeMap<StreamName, Open>,
     /// Forgotten allocs whose logs are retired once their pipes are drained.
     forgotten: BTreeSet<AllocId>,
 }
 
-impl<L: Logs> Streams<L> {
+impl Streams {
     /// Those whose pipes an earlier daemon left.
-    pub(super) async fn found(logs: L) -> Result<Self, LogError> {
+    pub(super) async fn found(logs: Arc<dyn Logs>) -> Result<Self, LogError> {
         let mut open = BTreeMap::new();
         for name in logs.pipes().await? {
             let _held = logs.hold(&name).await?;

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use async_trait::async_trait;
 use mill_control::node::AgentCore;
 use mill_drivers::containers::FakeContainers;
 use mill_drivers::dns::FakeNameServer;
@@ -61,15 +62,15 @@ impl Planes {
             data: self.path().join("plane"),
             socket: self.socket(),
             name_server: Arc::new(FakeNameServer),
-            probes: plane::ProbeServer::new(FakeNet::default(), |_| None),
+            probes: plane::ProbeServer::new(Arc::new(FakeNet::default()), |_| None),
             datapath_state: None,
             freezer: Arc::new(FakeContainers::default()),
         };
         let tree = plane::start(
             config,
-            self.logs(),
-            FakeMesh::default(),
-            FakeIngress::default(),
+            Arc::new(self.logs()),
+            Arc::new(FakeMesh::default()),
+            Arc::new(FakeIngress::default()),
             Arc::new(Timings::default()),
         )
         .await
@@ -83,6 +84,7 @@ impl Planes {
     }
 }
 
+#[async_trait]
 impl Launcher for Planes {
     async fn run(&self) -> Result<LaunchEnd, ProcessError> {
         let ended = self.ended.notified();
@@ -99,13 +101,13 @@ impl Launcher for Planes {
 
 async fn link(planes: &Planes) -> ActorTree<Msg> {
     let args = Args {
-        logs: planes.logs(),
-        plane: planes.clone(),
+        logs: Arc::new(planes.logs()),
+        plane: Arc::new(planes.clone()),
         socket: planes.socket(),
         served: watch::Sender::default(),
     };
     let timings = Arc::new(Timings::default());
-    ActorTree::start::<PlaneLink<FileLogs, Planes>>("plane-link", args, timings).await.unwrap()
+    ActorTree::start::<PlaneLink>("plane-link", args, timings).await.unwrap()
 }
 
 fn name(incarnation: u32) -> ContainerName {

@@ -1,7 +1,6 @@
 //! Moves data to and from the log's directory: batches and snapshots of the state.
 
-use mill_drivers::clock::Clock;
-use mill_drivers::disk::{Disk, DiskError};
+use mill_drivers::disk::{Directory, DiskError};
 use mill_model::Timings;
 use mill_wal::{Batch, WalError};
 use tokio::task::JoinError;
@@ -14,7 +13,7 @@ use crate::kit::{ActorContext, Crash, TaskPanicked};
 /// Room that a snapshot leaves on the disk: the frames around it, its directory's entry, and the next segment's begin.
 const SNAPSHOT_SPARE_BYTES: u64 = 1 << 20;
 
-impl<K: Disk, C: Clock> Raft<K, C> {
+impl Raft {
     pub(super) fn written(&mut self, ctx: &ActorContext<Self>, written: BatchResult) -> Result<(), Crash> {
         if let Some((_, begun)) = self.writing.take() {
             metrics::histogram!("mill_raft_disk_write_duration_seconds").record(begun.elapsed());
@@ -24,8 +23,7 @@ impl<K: Disk, C: Clock> Raft<K, C> {
             Err(error) => return self.fail(ctx, error.into_crash()),
         };
         self.args.published.trouble.send_if_modified(|trouble| trouble.take().is_some());
-        let directory = directory.downcast::<K::Directory>();
-        self.directory = directory.ok().map(|directory| *directory);
+        self.directory = Some(directory);
         self.replica.persisted(written.number);
         Ok(())
     }
@@ -90,15 +88,14 @@ impl<K: Disk, C: Clock> Raft<K, C> {
         let number = batch.number;
         let write = async move {
             let perform = move || {
-                use mill_drivers::disk::Directory as _;
                 batch.ops.iter().try_for_each(|op| directory.perform(op))?;
                 Ok(directory)
             };
             tokio::task::spawn_blocking(perform).await
         };
-        let done = move |result: Result<Result<Result<K::Directory, _>, JoinError>, _>| {
+        let done = move |result: Result<Result<Result<Box<dyn Directory>, _>, JoinError>, _>| {
             let result = match result {
-                Ok(Ok(Ok(directory))) => Ok(Box::new(directory) as Box<dyn std::any::Any + Send>),
+                Ok(Ok(Ok(directory))) => Ok(directory),
                 Ok(Ok(Err(error))) => Err(WriteError::Disk(error)),
                 Ok(Err(error)) => Err(WriteError::Join(error)),
                 Err(error) => Err(WriteError::Task(error)),
@@ -112,10 +109,7 @@ impl<K: Disk, C: Clock> Raft<K, C> {
 
 /// Opens the log's directory. What the life before was writing when it ended is still being written: that holds the
 /// directory for another moment, and is no crash of this one.
-pub(super) async fn open_directory<K: Disk, C>(
-    args: &Args<K, C>,
-    timings: &Timings,
-) -> Result<K::Directory, Crash> {
+pub(super) async fn open_directory(args: &Args, timings: &Timings) -> Result<Box<dyn Directory>, Crash> {
     let end = Instant::now() + timings.lock_patience;
     loop {
         let (disk, path) = (args.disk.clone(), args.directory.clone());

@@ -4,8 +4,6 @@ use std::error::Error as _;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mill_drivers::clock::Clock;
-use mill_drivers::disk::Disk;
 use mill_drivers::net::NetError;
 use mill_fsm::request_of;
 use mill_model::NodeId;
@@ -19,7 +17,7 @@ use super::{Msg, ProposeError, Raft};
 use crate::kit::ActorContext;
 use crate::rpc::Peers;
 
-impl<K: Disk, C: Clock> Raft<K, C> {
+impl Raft {
     /// Has the leader write an entry, and waits for it to be applied here.
     pub(super) fn forward(&mut self, ctx: &ActorContext<Self>, entry: &mill_fsm::Entry, reply: WriteReply) {
         let (role, here) = (self.role, self.args.node);

@@ -1,15 +1,13 @@
 //! Determines the members of the log from the state and from the nodes that are present.
 
 use mill_control::members::{MembershipDecision, MembershipInput, QuorumAtRisk, may_remove, next};
-use mill_drivers::clock::Clock;
-use mill_drivers::disk::Disk;
 use mill_model::{NodeId, Timings};
 use tracing::{debug, info};
 
 use super::{Msg, ProposeError, Raft, Unreachable};
 use crate::kit::ActorContext;
 
-impl<K: Disk, C: Clock> Raft<K, C> {
+impl Raft {
     /// Looks whether the members are as they should be, where this node leads, if anything that matters has changed.
     pub(super) fn reconcile_members(&mut self, ctx: &ActorContext<Self>) {
         if !std::mem::take(&mut self.members_due) {

@@ -41,20 +41,21 @@ pub use state::Raft;
 
 use std::fmt;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use mill_drivers::clock::Clock;
-use mill_drivers::disk::{Disk, DiskError};
+use mill_drivers::disk::{Directory, Disk, DiskError};
 use mill_model::NodeId;
 
 use crate::kit::{Actor, ActorContext, Crash, TaskPanicked};
 use crate::rpc::Peers;
 
 #[derive(Clone)]
-pub struct Args<K, C> {
-    pub disk: K,
+pub struct Args {
+    pub disk: Arc<dyn Disk>,
     pub directory: PathBuf,
     /// Wall time, for the stamps.
-    pub clock: C,
+    pub clock: Arc<dyn Clock>,
     pub node: NodeId,
     /// Tells this cluster's log from others.
     pub log: u64,
@@ -74,7 +75,7 @@ pub struct Args<K, C> {
 /// Result of writing a batch: its number, and the directory handed back.
 pub struct BatchResult {
     pub(super) number: u64,
-    pub(super) result: Result<Box<dyn std::any::Any + Send>, WriteError>,
+    pub(super) result: Result<Box<dyn Directory>, WriteError>,
 }
 
 impl fmt::Debug for BatchResult {
@@ -121,13 +122,13 @@ impl WriteError {
     }
 }
 
-impl<K: Disk, C: Clock> Actor for Raft<K, C> {
+impl Actor for Raft {
     type Msg = Msg;
-    type Args = Args<K, C>;
+    type Args = Args;
     /// Writes that may wait: more than a whole cluster's nodes and clients send while one sync lasts.
     const MAILBOX_MAX: usize = 4096;
 
-    async fn start(ctx: &ActorContext<Self>, args: Args<K, C>) -> Result<Self, Crash> {
+    async fn start(ctx: &ActorContext<Self>, args: Args) -> Result<Self, Crash> {
         let trouble = args.published.trouble.clone();
         Self::open(ctx, args, false).await.inspect_err(|crash| {
             trouble.send_replace(Some(crash.to_string()));

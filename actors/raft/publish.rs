@@ -4,13 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use mill_drivers::clock::Clock;
-use mill_drivers::disk::Disk;
 use mill_model::{NodeId, Term, Timings};
 
 use super::{LogEnd, PublishedState, Raft};
 
-impl<K: Disk, C: Clock> Raft<K, C> {
+impl Raft {
     pub(super) fn publish(&mut self, timings: &Timings) {
         let PublishedState { index, known, cluster, .. } = &self.args.published;
         if self.applied < index.load(Ordering::Relaxed) {

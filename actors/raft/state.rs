@@ -7,8 +7,7 @@ use mill_consensus::{Committed, Payload, ProposalPosition, ProposeError as NotTa
 use mill_control::members::RemovalQuorum;
 use mill_control::replica::{Config, Effects, Replica, Snapshot};
 use mill_control::takeover::state_of_log;
-use mill_drivers::clock::Clock;
-use mill_drivers::disk::{Disk, LogFiles};
+use mill_drivers::disk::{Directory, LogFiles};
 use mill_fsm::{Cluster, Command, Entry, Halt, request_of};
 use mill_model::{Leadership, NodeId, Term, Timings};
 use mill_wal::{Recovery, recover};
@@ -24,8 +23,8 @@ use super::{Args, Msg, ProposeError, audit};
 use crate::kit::{ActorContext, Crash, Reply, TaskHandle, TimerHandle};
 
 /// State of the log's actor.
-pub struct Raft<K: Disk, C> {
-    pub(super) args: Args<K, C>,
+pub struct Raft {
+    pub(super) args: Args,
     pub(super) replica: Replica,
     pub(super) cluster: Cluster,
     pub(super) applied: u64,
@@ -43,7 +42,7 @@ pub struct Raft<K: Disk, C> {
     answers: Vec<CompletedWrite>,
     pub(super) role: Leadership,
     /// Away while a batch is written.
-    pub(super) directory: Option<K::Directory>,
+    pub(super) directory: Option<Box<dyn Directory>>,
     /// The batch that is being written, and since when.
     pub(super) writing: Option<(TaskHandle, Instant)>,
     /// Reason that nothing can be written any more, and the time limit for another node to take the lead. After that
@@ -74,18 +73,14 @@ pub struct Raft<K: Disk, C> {
     pub(super) takeover: Option<Reply<bool>>,
 }
 
-impl<K: Disk, C: Clock> Raft<K, C> {
+impl Raft {
     /// Opens the log. With `takes_over` this node leads alone from then on.
-    pub(super) async fn open(
-        ctx: &ActorContext<Self>,
-        args: Args<K, C>,
-        takes_over: bool,
-    ) -> Result<Self, Crash> {
+    pub(super) async fn open(ctx: &ActorContext<Self>, args: Args, takes_over: bool) -> Result<Self, Crash> {
         let config = Config::new(args.node.0, args.seed);
         let limits = config.log;
         let directory = open_directory(&args, ctx.timings()).await?;
         let read = tokio::task::spawn_blocking(move || {
-            let recovery = recover(&LogFiles(&directory), limits).map_err(unreadable)?;
+            let recovery = recover(&LogFiles(&*directory), limits).map_err(unreadable)?;
             Ok::<_, Crash>((directory, recovery))
         });
         let (directory, recovery) = read.await??;
@@ -245,7 +240,7 @@ impl<K: Disk, C: Clock> Raft<K, C> {
         if needs > level && self.cluster.is_bootstrapped() && !raises {
             return Err(ProposeError::Level { needs, level });
         }
-        let now = self.args.published.stamps.now(&self.args.clock, timings, &self.cluster);
+        let now = self.args.published.stamps.now(&*self.args.clock, timings, &self.cluster);
         Ok(Entry { now, command })
     }
 

@@ -3,14 +3,12 @@
 //! The log is opened anew for it: what it holds becomes one snapshot, and a new log begins with that. Killed before that is
 //! durable, the node finds the old log.
 
-use mill_drivers::clock::Clock;
-use mill_drivers::disk::Disk;
 use tracing::warn;
 
 use super::Raft;
 use crate::kit::{ActorContext, Crash};
 
-impl<K: Disk, C: Clock> Raft<K, C> {
+impl Raft {
     /// Carries out a request to lead alone as soon as nothing is being written.
     pub(super) async fn take_over_if_asked(&mut self, ctx: &ActorContext<Self>) -> Result<(), Crash> {
         if self.writing.is_some() {

@@ -8,8 +8,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mill_consensus::OutgoingMessage;
-use mill_drivers::clock::Clock;
-use mill_drivers::disk::Disk;
 use mill_fsm::Cluster;
 use mill_model::limits::STATE_PART_BYTES;
 use mill_model::{NodeId, Timings};
@@ -68,11 +66,7 @@ impl PeerTransport {
     }
 
     /// Sends a message on its way. False: it is lost already.
-    pub(super) fn send<K: Disk, C: Clock>(
-        &mut self,
-        ctx: &ActorContext<Raft<K, C>>,
-        out: OutgoingMessage,
-    ) -> bool {
+    pub(super) fn send(&mut self, ctx: &ActorContext<Raft>, out: OutgoingMessage) -> bool {
         let node = NodeId(out.to);
         if let Some(index) = out.snapshot {
             return self.send_state(ctx, node, index, out.message);
@@ -81,22 +75,16 @@ impl PeerTransport {
     }
 
     /// Opens the line to a node, though there is nothing to say.
-    pub(super) fn meet<K: Disk, C: Clock>(&mut self, ctx: &ActorContext<Raft<K, C>>, node: NodeId) {
+    pub(super) fn meet(&mut self, ctx: &ActorContext<Raft>, node: NodeId) {
         self.courier(ctx, node);
     }
 
-    fn courier<K: Disk, C: Clock>(&mut self, ctx: &ActorContext<Raft<K, C>>, node: NodeId) -> &Courier {
+    fn courier(&mut self, ctx: &ActorContext<Raft>, node: NodeId) -> &Courier {
         let peers = &self.peers;
         self.couriers.entry(node).or_insert_with(|| Courier::of(ctx, peers.clone(), node))
     }
 
-    fn send_state<K: Disk, C: Clock>(
-        &mut self,
-        ctx: &ActorContext<Raft<K, C>>,
-        node: NodeId,
-        index: u64,
-        message: Bytes,
-    ) -> bool {
+    fn send_state(&mut self, ctx: &ActorContext<Raft>, node: NodeId, index: u64, message: Bytes) -> bool {
         let Some((_, state)) = self.states.iter().find(|(kept, _)| *kept == index) else { return false };
         info!(%node, index, "a node is far behind the Raft log; sending a snapshot");
         let (peers, timings, state) = (self.peers.clone(), Arc::clone(ctx.timings()), state.clone());
@@ -121,7 +109,7 @@ impl PeerTransport {
 }
 
 impl Courier {
-    fn of<K: Disk, C: Clock>(ctx: &ActorContext<Raft<K, C>>, peers: Peers, node: NodeId) -> Self {
+    fn of(ctx: &ActorContext<Raft>, peers: Peers, node: NodeId) -> Self {
         let (messages, waiting) = mpsc::channel(WAITING_MAX);
         let (log, timings) = (ctx.address(), Arc::clone(ctx.timings()));
         let carry = async move {

@@ -14,7 +14,6 @@ mod tests;
 mod watchdog;
 
 use std::io;
-use std::marker::PhantomData;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -22,7 +21,7 @@ use std::task::{Context, Poll};
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use mill_drivers::net::{ListenAddress, Listener, Net, NetError};
+use mill_drivers::net::{ListenAddress, Listener, Net, NetError, Stream};
 use mill_fsm::Cluster;
 use mill_model::{NodeId, Timings};
 use serde_json::{Value, json};
@@ -64,9 +63,9 @@ pub enum Msg {
 }
 
 #[derive(Clone)]
-pub struct Args<N> {
+pub struct Args {
     /// Network through which nodes are reached.
-    pub net: N,
+    pub net: Arc<dyn Net>,
     pub at: ListenAddress,
     pub routes: Routes,
     /// The state: who was removed from the cluster is told so, whatever it asks.
@@ -76,17 +75,16 @@ pub struct Args<N> {
 }
 
 /// Answers other nodes.
-pub struct Rpc<N> {
+pub struct Rpc {
     at: SocketAddr,
-    _net: PhantomData<fn() -> N>,
     _serving: TaskHandle,
 }
 
-impl<N: Net> Actor for Rpc<N> {
+impl Actor for Rpc {
     type Msg = Msg;
-    type Args = Args<N>;
+    type Args = Args;
 
-    async fn start(ctx: &ActorContext<Self>, args: Args<N>) -> Result<Self, Crash> {
+    async fn start(ctx: &ActorContext<Self>, args: Args) -> Result<Self, Crash> {
         let Args { net, at, routes, cluster, congestion_factor } = args;
         let listener = net.listen(at).await.map_err(Crash::external)?;
         let (met, callers) = mpsc::channel(GREETINGS_MAX);
@@ -112,7 +110,7 @@ impl<N: Net> Actor for Rpc<N> {
             }
         };
         let serving = ctx.spawn_task("serve", serve, Msg::Ended);
-        Ok(Self { at: at.at(), _net: PhantomData, _serving: serving })
+        Ok(Self { at: at.at(), _serving: serving })
     }
 
     async fn handle(&mut self, _: &ActorContext<Self>, msg: Msg) -> Result<(), Crash> {
@@ -130,12 +128,12 @@ impl<N: Net> Actor for Rpc<N> {
 }
 
 /// Takes callers in, and has each prove who it is while the next one comes.
-async fn take_in<L: Listener>(
-    mut listener: L,
+async fn take_in(
+    mut listener: Box<dyn Listener>,
     timings: &Timings,
     congestion_factor: &watch::Receiver<u32>,
     over: &CancellationToken,
-    met: mpsc::Sender<NodeConnection<L::Stream>>,
+    met: mpsc::Sender<NodeConnection>,
 ) {
     let mut greetings = FuturesUnordered::new();
     loop {
@@ -192,13 +190,13 @@ impl Caller {
 }
 
 /// A connection of a node, for as long as the room lives.
-struct NodeConnection<S> {
+struct NodeConnection {
     node: NodeId,
-    stream: Watchdog<S>,
+    stream: Watchdog<Box<dyn Stream>>,
     over: Pin<Box<WaitForCancellationFutureOwned>>,
 }
 
-impl<S> Connected for NodeConnection<S> {
+impl Connected for NodeConnection {
     type ConnectInfo = Caller;
 
     fn connect_info(&self) -> Caller {
@@ -206,7 +204,7 @@ impl<S> Connected for NodeConnection<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for NodeConnection<S> {
+impl AsyncRead for NodeConnection {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -219,7 +217,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for NodeConnection<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for NodeConnection<S> {
+impl AsyncWrite for NodeConnection {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

@@ -11,11 +11,10 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use hyper_util::rt::TokioIo;
-use mill_drivers::net::{Net, NetError};
+use mill_drivers::net::{Net, NetError, Stream};
 use mill_fsm::Cluster;
 use mill_model::{NodeId, Timings};
 use thiserror::Error;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tonic::codegen::Service;
@@ -49,11 +48,6 @@ struct PeerConnection {
 
 type Dial = dyn Fn(NodeId, SocketAddr) -> BoxFuture<'static, Result<Box<dyn Stream>, NetError>> + Send + Sync;
 
-/// Connection of any origin.
-trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
-
-impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
-
 /// Error for a number that belongs to no node, or for a node whose address isn't known yet.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("the address of node {node} is unknown")]
@@ -63,8 +57,8 @@ pub struct Unknown {
 
 impl Peers {
     /// The ways of a node that others reach at `here`.
-    pub fn new<N: Net>(
-        net: N,
+    pub fn new(
+        net: Arc<dyn Net>,
         here: IpAddr,
         cluster: watch::Receiver<Arc<Cluster>>,
         congestion_factor: watch::Receiver<u32>,
@@ -76,8 +70,8 @@ impl Peers {
             let net = net.clone();
             let factor = *congestion.borrow();
             async move {
-                match timeout(deadline * factor, dial(&net, node, at, again * factor)).await {
-                    Ok(dialled) => dialled.map(|stream| Box::new(stream) as Box<dyn Stream>),
+                match timeout(deadline * factor, dial(&*net, node, at, again * factor)).await {
+                    Ok(dialled) => dialled,
                     Err(_) => {
                         Err(NetError::Io { doing: "reach", at, source: io::ErrorKind::TimedOut.into() })
                     }
@@ -159,12 +153,12 @@ impl Peers {
 /// packet that was lost only after a second (RFC 6298 §2.1), and the first to a node that joins mostly is: its end of the mesh
 /// isn't up yet. RFC 8305 §5 does the same for several addresses. The pause doubles, so that an overloaded node
 /// gets few extra TLS handshakes.
-async fn dial<N: Net>(
-    net: &N,
+async fn dial(
+    net: &dyn Net,
     node: NodeId,
     at: SocketAddr,
     mut pause: Duration,
-) -> Result<N::Stream, NetError> {
+) -> Result<Box<dyn Stream>, NetError> {
     let mut calls = FuturesUnordered::from_iter([net.dial(node, at)]);
     loop {
         tokio::select! {

@@ -27,13 +27,13 @@ async fn listen_knowing(net: &FakeNet, cluster: Cluster) -> ActorTree<Msg> {
     let routes = Routes::new(introspect::Service::server(|| None));
     let cluster = watch::Sender::new(Arc::new(cluster)).subscribe();
     let args = Args {
-        net: net.clone(),
+        net: Arc::new(net.clone()),
         at: ListenAddress::Advertised(SocketAddr::new(THERE, PORT)),
         routes,
         cluster,
         congestion_factor: watch::channel(1).1,
     };
-    ActorTree::start::<Rpc<FakeNet>>("rpc", args, Arc::default()).await.unwrap()
+    ActorTree::start::<Rpc>("rpc", args, Arc::default()).await.unwrap()
 }
 
 /// Returns node 2's answer to node 1, or the reason that there is none.
@@ -49,7 +49,7 @@ async fn a_node_answers_over_every_cut_and_restart_by_the_same_way() {
     let (one, two) = (machine(&network, 1), machine(&network, 2));
     let answers = listen(&two).await;
     let cluster = watch::Sender::new(Arc::<Cluster>::default());
-    let peers = Peers::new(one, HERE, cluster.subscribe(), watch::channel(1).1, Arc::default());
+    let peers = Peers::new(Arc::new(one), HERE, cluster.subscribe(), watch::channel(1).1, Arc::default());
     assert_eq!(peers.to(NodeId(2)).unwrap_err(), Unknown { node: NodeId(2) });
     peers.heard(NodeId(2), THERE);
     let answer = "the process is starting";

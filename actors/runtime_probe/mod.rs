@@ -11,7 +11,7 @@
 #[cfg(test)]
 mod tests;
 
-use mill_drivers::containers::{ContainerError, Containers as _};
+use mill_drivers::containers::ContainerError;
 use mill_drivers::node_drivers::Drivers;
 use serde_json::{Value, json};
 use strum::IntoStaticStr;
@@ -29,15 +29,15 @@ pub enum Msg {
     Answered(Result<Result<(), ContainerError>, TaskPanicked>),
 }
 
-#[derive(Debug, Clone)]
-pub struct Args<D> {
-    pub drivers: D,
+#[derive(Clone)]
+pub struct Args {
+    pub drivers: Drivers,
     /// Channel that says whether the runtime is silent.
     pub is_silent: watch::Sender<bool>,
 }
 
-pub struct RuntimeProbe<D> {
-    args: Args<D>,
+pub struct RuntimeProbe {
+    args: Args,
     asked_at: Instant,
     /// Time of the first question of those in a row that had no answer.
     silent_since: Option<Instant>,
@@ -45,11 +45,11 @@ pub struct RuntimeProbe<D> {
     due: Option<TimerHandle>,
 }
 
-impl<D: Drivers> Actor for RuntimeProbe<D> {
+impl Actor for RuntimeProbe {
     type Msg = Msg;
-    type Args = Args<D>;
+    type Args = Args;
 
-    async fn start(ctx: &ActorContext<Self>, args: Args<D>) -> Result<Self, Crash> {
+    async fn start(ctx: &ActorContext<Self>, args: Args) -> Result<Self, Crash> {
         let asking = ask(ctx, &args.drivers);
         Ok(Self { args, asked_at: Instant::now(), silent_since: None, asking, due: None })
     }
@@ -73,12 +73,12 @@ impl<D: Drivers> Actor for RuntimeProbe<D> {
     }
 }
 
-fn ask<D: Drivers>(ctx: &ActorContext<RuntimeProbe<D>>, drivers: &D) -> TaskHandle {
-    let (containers, within) = (drivers.containers().clone(), ctx.timings().runtime_probe);
+fn ask(ctx: &ActorContext<RuntimeProbe>, drivers: &Drivers) -> TaskHandle {
+    let (containers, within) = (drivers.containers.clone(), ctx.timings().runtime_probe);
     ctx.spawn_task("ask", async move { containers.probe(within).await }, Msg::Answered)
 }
 
-impl<D: Drivers> RuntimeProbe<D> {
+impl RuntimeProbe {
     fn answered(&mut self, ctx: &ActorContext<Self>, answer: Result<(), ContainerError>) {
         let was_silent = *self.args.is_silent.borrow();
         match answer {

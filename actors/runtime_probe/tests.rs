@@ -1,7 +1,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mill_drivers::node_drivers::Fakes;
+use mill_drivers::fakes::Fakes;
 use mill_model::Timings;
 
 use super::*;
@@ -12,8 +12,8 @@ async fn runtime_is_silent_after_it_was_asked_in_vain_for_a_while() {
     let (fakes, timings) = (Fakes::default(), Arc::new(Timings::default()));
     let is_silent = watch::Sender::new(false);
     let mut seen = is_silent.subscribe();
-    let args = Args { drivers: fakes.clone(), is_silent };
-    let _tree = ActorTree::start::<RuntimeProbe<Fakes>>("probe", args, Arc::clone(&timings)).await.unwrap();
+    let args = Args { drivers: fakes.drivers(), is_silent };
+    let _tree = ActorTree::start::<RuntimeProbe>("probe", args, Arc::clone(&timings)).await.unwrap();
 
     // A restart takes less.
     fakes.containers.break_down();

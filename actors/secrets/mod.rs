@@ -44,7 +44,7 @@ impl SealedSecrets {
     /// One isn't known, or can't be opened: a failure of the start, which names it and says nothing of its value.
     pub async fn open(
         &self,
-        seal: &impl Seal,
+        seal: &dyn Seal,
         pins: &[Pin],
         patience: Duration,
     ) -> Result<DecryptedSecrets, Failure> {
@@ -53,7 +53,7 @@ impl SealedSecrets {
     }
 
     /// Returns the redactor for a container with these secrets. Waits like [`Self::open`].
-    pub async fn redactor(&self, seal: &impl Seal, pins: &[Pin], patience: Duration) -> Redactor {
+    pub async fn redactor(&self, seal: &dyn Seal, pins: &[Pin], patience: Duration) -> Redactor {
         let cluster = self.state_with(pins, patience).await;
         Redactor { values: open_all(&cluster, seal, pins) }
     }
@@ -68,16 +68,16 @@ impl SealedSecrets {
 }
 
 /// Returns the redactor for the containers of an alloc.
-pub fn redactor_of(cluster: &Cluster, seal: &impl Seal, alloc: &AllocId) -> Redactor {
+pub fn redactor_of(cluster: &Cluster, seal: &dyn Seal, alloc: &AllocId) -> Redactor {
     let runnable = cluster.allocs.get(alloc).and_then(|alloc| cluster.runnables.get(&alloc.version.hash));
     Redactor { values: runnable.and_then(|runnable| open_all(cluster, seal, &runnable.container().pins)) }
 }
 
-fn open_all(cluster: &Cluster, seal: &impl Seal, pins: &[Pin]) -> Option<Vec<SecretBox<Vec<u8>>>> {
+fn open_all(cluster: &Cluster, seal: &dyn Seal, pins: &[Pin]) -> Option<Vec<SecretBox<Vec<u8>>>> {
     pins.iter().map(|pin| open_one(cluster, seal, pin).ok()).collect()
 }
 
-fn open_one(cluster: &Cluster, seal: &impl Seal, pin: &Pin) -> Result<SecretBox<Vec<u8>>, Failure> {
+fn open_one(cluster: &Cluster, seal: &dyn Seal, pin: &Pin) -> Result<SecretBox<Vec<u8>>, Failure> {
     let failed = |detail: String| Failure::SecretUnavailable { secret: Box::new(pin.clone()), detail };
     let version =
         cluster.sealed(pin).ok_or_else(|| failed("this node doesn't have that version".to_owned()))?;

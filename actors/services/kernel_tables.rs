@@ -5,11 +5,9 @@ use std::net::SocketAddrV4;
 
 use mill_control::rotation::Rotation;
 use mill_control::{dns, isolation, networks, services};
-use mill_drivers::containers::Containers as _;
-use mill_drivers::datapath::{Datapath as _, DatapathError};
+use mill_drivers::datapath::DatapathError;
 use mill_drivers::error_chain;
 use mill_drivers::node_drivers::Drivers;
-use mill_drivers::sockets::Sockets as _;
 use mill_fsm::Cluster;
 use mill_model::NodeId;
 use mill_model::container_network::NetworkTable;
@@ -40,13 +38,13 @@ impl KernelTables {
     /// Writes the tables, and then closes the connections to `lost` replicas.
     pub(super) async fn write(
         &self,
-        drivers: &impl Drivers,
+        drivers: &Drivers,
         lost: &BTreeSet<SocketAddrV4>,
     ) -> Result<(), DatapathError> {
-        if let Err(error) = drivers.containers().follow_resolvers().await {
+        if let Err(error) = drivers.containers.follow_resolvers().await {
             warn!(%error, "failed to update the containers' name servers; retrying");
         }
-        let datapath = drivers.datapath();
+        let datapath = &*drivers.datapath;
         // Containers in mapped mode don't depend on it, and the start of each other one reports the error.
         if let Some(network) = &self.network
             && let Err(error) = datapath.set_network(network).await
@@ -61,12 +59,12 @@ impl KernelTables {
     }
 }
 
-async fn disconnect(drivers: &impl Drivers, lost: &BTreeSet<SocketAddrV4>) {
+async fn disconnect(drivers: &Drivers, lost: &BTreeSet<SocketAddrV4>) {
     if lost.is_empty() {
         return;
     }
-    let of_node = drivers.sockets().disconnect(lost).await.map_err(|error| error_chain(&error));
-    let of_containers = drivers.datapath().disconnect(lost).await.map_err(|error| error_chain(&error));
+    let of_node = drivers.sockets.disconnect(lost).await.map_err(|error| error_chain(&error));
+    let of_containers = drivers.datapath.disconnect(lost).await.map_err(|error| error_chain(&error));
     match (of_node, of_containers) {
         (Ok(first), Ok(second)) => {
             info!(?lost, connections = first + second, "closed connections to lost replicas");

@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use mill_control::rotation::{ConnectionTracker, Rotation};
 use mill_control::{dns, ingress};
-use mill_drivers::datapath::{Datapath as _, DatapathError};
+use mill_drivers::datapath::DatapathError;
 use mill_drivers::node_drivers::Drivers;
 use mill_model::NodeId;
 use mill_model::dns::DnsTable;
@@ -54,9 +54,9 @@ pub enum Msg {
 }
 
 #[derive(Clone)]
-pub struct Args<D> {
+pub struct Args {
     /// The node's drivers.
-    pub drivers: D,
+    pub drivers: Drivers,
     pub node: NodeId,
     /// The state, and which nodes are down.
     pub published: PublishedState,
@@ -70,8 +70,8 @@ pub struct Args<D> {
     pub known_addresses: watch::Sender<BTreeSet<Ipv4Addr>>,
 }
 
-pub struct Services<D> {
-    args: Args<D>,
+pub struct Services {
+    args: Args,
     /// The log index up to which the kernel's tables are current.
     kernel_index: u64,
     /// The present write, with the index of its tables.
@@ -95,11 +95,11 @@ pub struct Services<D> {
     trouble: Option<String>,
 }
 
-impl<D: Drivers> Actor for Services<D> {
+impl Actor for Services {
     type Msg = Msg;
-    type Args = Args<D>;
+    type Args = Args;
 
-    async fn start(ctx: &ActorContext<Self>, args: Args<D>) -> Result<Self, Crash> {
+    async fn start(ctx: &ActorContext<Self>, args: Args) -> Result<Self, Crash> {
         // Another cluster's log counts anew.
         args.installed.send_replace(0);
         ctx.watch(args.published.cluster.subscribe(), || Msg::Changed);
@@ -154,7 +154,7 @@ impl<D: Drivers> Actor for Services<D> {
     }
 }
 
-impl<D: Drivers> Services<D> {
+impl Services {
     /// Says how new the tables are, once connections are led by them.
     fn tell_if_installed(&mut self) {
         let served = self.args.served.borrow().table.clone();
@@ -209,7 +209,7 @@ impl<D: Drivers> Services<D> {
         if let Some(routes) = &self.routes {
             self.sent_routes.record(routes, index);
         }
-        let mut names = dns::table(&cluster, &rotation, self.args.drivers.datapath().address());
+        let mut names = dns::table(&cluster, &rotation, self.args.drivers.datapath.address());
         dns::add_clients(&mut names, &cluster, &rotation, self.args.node);
         let names = Arc::new(names);
         if self.names.as_ref() != Some(&names) {

@@ -3,8 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
-use mill_drivers::volumes::ReplacedCopies as _;
 use tokio::time::{Instant, sleep_until};
 use tracing::info;
 
@@ -14,22 +12,22 @@ use crate::member::{JobContext, MemberContext};
 /// Interval for removing expired copies. It is short beside the day for which they are kept, and rarely wakes an idle node.
 const EXPIRE_EVERY: Duration = Duration::from_secs(10 * 60);
 
-pub(super) struct Expiry<O> {
-    node: Arc<MemberContext<O>>,
+pub(super) struct Expiry {
+    node: Arc<MemberContext>,
     due: Instant,
 }
 
-impl<O> Expiry<O> {
-    pub(super) fn new(context: JobContext<O>) -> Self {
+impl Expiry {
+    pub(super) fn new(context: JobContext) -> Self {
         Self { node: context.node, due: Instant::now() }
     }
 }
 
-impl<O: NodeDrivers> Job for Expiry<O> {
+impl Job for Expiry {
     type Work = ();
 
     async fn next(&mut self) {
-        let volumes = self.node.outside.drivers().volumes();
+        let volumes = &*self.node.outside.drivers.volumes;
         // The node measures its containers every few seconds, so this needs no timer of its own.
         let mut measured = self.node.channels.used.subscribe();
         loop {
@@ -45,7 +43,7 @@ impl<O: NodeDrivers> Job for Expiry<O> {
     }
 
     async fn run(&mut self, (): ()) -> JobResult {
-        let volumes = self.node.outside.drivers().volumes();
+        let volumes = &*self.node.outside.drivers.volumes;
         let copies = volumes
             .replaced()
             .await

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use mill_drivers::error_chain;
-use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
 use mill_model::volume::file_server;
 use tokio::time::{Instant, sleep_until};
 use tracing::info;
@@ -14,18 +13,18 @@ use crate::alloc::ping;
 use crate::kit::{Job, JobError, JobResult};
 use crate::member::{JobContext, MemberContext};
 
-pub(super) struct FileServers<O> {
-    node: Arc<MemberContext<O>>,
+pub(super) struct FileServers {
+    node: Arc<MemberContext>,
     due: Instant,
 }
 
-impl<O> FileServers<O> {
-    pub(super) fn new(context: JobContext<O>) -> Self {
+impl FileServers {
+    pub(super) fn new(context: JobContext) -> Self {
         Self { node: context.node, due: Instant::now() }
     }
 }
 
-impl<O: NodeDrivers> Job for FileServers<O> {
+impl Job for FileServers {
     type Work = BTreeSet<String>;
 
     async fn next(&mut self) -> BTreeSet<String> {
@@ -40,7 +39,7 @@ impl<O: NodeDrivers> Job for FileServers<O> {
     async fn run(&mut self, servers: BTreeSet<String>) -> JobResult {
         let node = &self.node;
         let ask = async |server: &String| {
-            let error = ping(node.outside.drivers().scratch(), server, &node.timings).await.err()?;
+            let error = ping(&*node.outside.drivers.scratch, server, &node.timings).await.err()?;
             Some((server.clone(), error_chain(&error)))
         };
         let silent: BTreeMap<String, String> =
@@ -57,7 +56,7 @@ impl<O: NodeDrivers> Job for FileServers<O> {
     }
 }
 
-fn servers_in_use<O: NodeDrivers>(node: &MemberContext<O>) -> BTreeSet<String> {
+fn servers_in_use(node: &MemberContext) -> BTreeSet<String> {
     let cluster = node.cluster();
     let live = cluster.allocs_on(node.identity.node).filter(|alloc| alloc.is_live());
     let containers = live.filter_map(|alloc| Some(cluster.runnables.get(&alloc.version.hash)?.container()));

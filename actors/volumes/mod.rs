@@ -21,9 +21,6 @@ mod volume;
 
 use std::collections::BTreeMap;
 
-use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
-use mill_drivers::seal::Seal as _;
-use mill_drivers::volumes::Volumes as _;
 use mill_model::VolumeId;
 use mill_volume::{Context, volumes_of_node};
 use serde_json::{Value, json};
@@ -53,19 +50,19 @@ pub(crate) enum Msg {
     Identified(u64, Result<Option<service::IdentifiedConnection>, TaskPanicked>),
 }
 
-pub(crate) struct Volumes<O: NodeDrivers> {
-    context: JobContext<O>,
+pub(crate) struct Volumes {
+    context: JobContext,
     limits: SharedLimits,
-    children: BTreeMap<VolumeId, Address<volume::Msg<O>>>,
+    children: BTreeMap<VolumeId, Address<volume::Msg>>,
     /// Tasks that wait for the first message of a connection, by its number.
     identifying: BTreeMap<u64, TaskHandle>,
 }
 
-impl<O: NodeDrivers> Actor for Volumes<O> {
+impl Actor for Volumes {
     type Msg = Msg;
-    type Args = JobContext<O>;
+    type Args = JobContext;
 
-    async fn start(ctx: &ActorContext<Self>, context: JobContext<O>) -> Result<Self, Crash> {
+    async fn start(ctx: &ActorContext<Self>, context: JobContext) -> Result<Self, Crash> {
         ctx.watch(context.node.published.cluster.subscribe(), || Msg::Changed);
         ctx.watch(context.node.published.role.subscribe(), || Msg::Changed);
         context.spawn(ctx, "expiry", expiry::Expiry::new)?;
@@ -108,11 +105,11 @@ impl<O: NodeDrivers> Actor for Volumes<O> {
     }
 }
 
-impl<O: NodeDrivers> Volumes<O> {
+impl Volumes {
     fn update_children(&mut self, ctx: &ActorContext<Self>) -> Result<(), Crash> {
         let node = &self.context.node;
         let cluster = node.cluster();
-        let wanted = volumes_of_node(&cluster, node.identity.node, &node.outside.drivers().volumes().disks());
+        let wanted = volumes_of_node(&cluster, node.identity.node, &node.outside.drivers.volumes.disks());
         for (id, _) in self.children.extract_if(.., |id, _| !wanted.contains(id)) {
             ctx.stop_child(&child_name(&id));
         }
@@ -123,14 +120,14 @@ impl<O: NodeDrivers> Volumes<O> {
                     limits: self.limits.clone(),
                     id: id.clone(),
                 };
-                let child = ctx.spawn_child::<Volume<O>>(child_name(&id), args, Restart::Forever)?;
+                let child = ctx.spawn_child::<Volume>(child_name(&id), args, Restart::Forever)?;
                 self.children.insert(id, child);
             }
         }
         if !node.is_leading() || cluster.provider.is_none() {
             ctx.stop_child(PROVIDER);
         } else if !ctx.has_child(PROVIDER) {
-            ctx.spawn_child::<Provider<O>>(PROVIDER, self.context.clone(), Restart::Forever)?;
+            ctx.spawn_child::<Provider>(PROVIDER, self.context.clone(), Restart::Forever)?;
         }
         Ok(())
     }
@@ -142,19 +139,15 @@ fn child_name(id: &VolumeId) -> String {
 }
 
 /// Calls `step` with the present facts of the node. The uptime counts from `started`.
-fn with_context<O: NodeDrivers, T>(
-    node: &MemberContext<O>,
-    started: Instant,
-    step: impl FnOnce(&Context<'_>) -> T,
-) -> T {
-    let drivers = node.outside.drivers();
+fn with_context<T>(node: &MemberContext, started: Instant, step: impl FnOnce(&Context<'_>) -> T) -> T {
+    let drivers = &node.outside.drivers;
     step(&Context {
         cluster: &node.cluster(),
         node: node.identity.node,
         now: node.now(),
         uptime: started.elapsed(),
         timings: &node.timings,
-        is_sealed: drivers.seal().is_sealed(),
-        disks: &drivers.volumes().disks(),
+        is_sealed: drivers.seal.is_sealed(),
+        disks: &drivers.volumes.disks(),
     })
 }

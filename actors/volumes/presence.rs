@@ -8,7 +8,7 @@ use mill_model::VolumeId;
 
 /// Fails if the volume is missing, also if the state doesn't show that yet.
 pub(crate) async fn require_data(
-    volumes: &impl Volumes,
+    volumes: &dyn Volumes,
     cluster: &Cluster,
     id: &VolumeId,
 ) -> Result<(), VolumeError> {

@@ -7,7 +7,6 @@
 
 use std::collections::BTreeMap;
 
-use mill_drivers::node_drivers::NodeDrivers;
 use mill_volume::{CloudTask, Effect, Input, OperationResult, ProviderStateMachine};
 use serde_json::{Value, json};
 use strum::IntoStaticStr;
@@ -27,19 +26,19 @@ pub(super) enum Msg {
     Finished(CloudTask, Result<OperationResult, TaskPanicked>),
 }
 
-pub(super) struct Provider<O> {
-    context: JobContext<O>,
+pub(super) struct Provider {
+    context: JobContext,
     machine: ProviderStateMachine,
     started: Instant,
     running: BTreeMap<CloudTask, TaskHandle>,
     timer: Option<TimerHandle>,
 }
 
-impl<O: NodeDrivers> Actor for Provider<O> {
+impl Actor for Provider {
     type Msg = Msg;
-    type Args = JobContext<O>;
+    type Args = JobContext;
 
-    async fn start(ctx: &ActorContext<Self>, context: JobContext<O>) -> Result<Self, Crash> {
+    async fn start(ctx: &ActorContext<Self>, context: JobContext) -> Result<Self, Crash> {
         ctx.watch(context.node.published.cluster.subscribe(), || Msg::Changed);
         let machine = ProviderStateMachine::default();
         let mut provider =
@@ -66,7 +65,7 @@ impl<O: NodeDrivers> Actor for Provider<O> {
     }
 }
 
-impl<O: NodeDrivers> Provider<O> {
+impl Provider {
     fn step(&mut self, ctx: &ActorContext<Self>, input: Input<CloudTask>) {
         for effect in
             with_context(&self.context.node, self.started, |context| self.machine.step(context, input))

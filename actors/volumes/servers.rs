@@ -5,8 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mill_control::leader::disks::match_servers;
-use mill_drivers::cloud::Cloud as _;
-use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
 use mill_fsm::Cluster;
 use mill_fsm::cloud::CloudCommand;
 use mill_model::NodeId;
@@ -17,8 +15,8 @@ use crate::account::account;
 use crate::kit::{Job, JobError, JobResult};
 use crate::member::JobContext;
 
-pub(super) struct ServerMatching<O> {
-    context: JobContext<O>,
+pub(super) struct ServerMatching {
+    context: JobContext,
     /// The inputs of the last run, and the time for which its result holds if they don't change.
     last: Option<(Inputs, Duration)>,
 }
@@ -42,13 +40,13 @@ impl Inputs {
     }
 }
 
-impl<O> ServerMatching<O> {
-    pub(super) const fn new(context: JobContext<O>) -> Self {
+impl ServerMatching {
+    pub(super) const fn new(context: JobContext) -> Self {
         Self { context, last: None }
     }
 }
 
-impl<O: NodeDrivers> Job for ServerMatching<O> {
+impl Job for ServerMatching {
     type Work = Arc<Cluster>;
 
     async fn next(&mut self) -> Arc<Cluster> {
@@ -67,14 +65,14 @@ impl<O: NodeDrivers> Job for ServerMatching<O> {
 
     async fn run(&mut self, cluster: Arc<Cluster>) -> JobResult {
         let JobContext { node, log } = &self.context;
-        let drivers = node.outside.drivers();
+        let drivers = &node.outside.drivers;
         // The provider limits requests, but a corrected token is tried at once.
         self.last = Some((Inputs::of(&cluster), node.timings.provider_pause_max));
         let failed = |error: &dyn std::error::Error| {
             JobError::because("the provider's servers can't be listed", error)
         };
-        let account = account(&cluster, drivers.seal()).map_err(|error| failed(&error))?;
-        let listed = drivers.cloud().servers(&account).await.map_err(|error| failed(&error))?;
+        let account = account(&cluster, &*drivers.seal).map_err(|error| failed(&error))?;
+        let listed = drivers.cloud.servers(&account).await.map_err(|error| failed(&error))?;
         let servers = match_servers(&cluster, &listed);
         let matched = servers.len();
         if cluster.provider.as_ref().is_some_and(|provider| provider.servers != servers) {

@@ -4,8 +4,6 @@ use std::sync::Arc;
 
 use mill_api::volumes::alarm;
 use mill_drivers::error_chain;
-use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
-use mill_drivers::volumes::Volumes as _;
 use mill_model::VolumeId;
 use mill_model::volume::percent_full;
 use tracing::{info, warn};
@@ -13,8 +11,8 @@ use tracing::{info, warn};
 use crate::member::MemberContext;
 
 /// Checks the volume whenever the node has measured its containers.
-pub(super) async fn watch<O: NodeDrivers>(node: Arc<MemberContext<O>>, id: VolumeId) {
-    let volumes = node.outside.drivers().volumes();
+pub(super) async fn watch(node: Arc<MemberContext>, id: VolumeId) {
+    let volumes = &*node.outside.drivers.volumes;
     let mut measured = node.channels.used.subscribe();
     let mut last_alarm = None;
     let mut is_reserved = true;

@@ -8,7 +8,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use mill_drivers::node_drivers::NodeDrivers;
 use mill_fsm::{Command, DataCommand};
 use mill_model::VolumeId;
 use mill_model::text::space;
@@ -28,28 +27,28 @@ use crate::member::JobContext;
 
 #[derive(IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
-pub(super) enum Msg<O: NodeDrivers> {
+pub(super) enum Msg {
     /// The state has changed, or the timer has fired.
     Changed,
     Connected(Activity, Box<Connection>),
-    Finished(Activity, Result<(Box<Resources<O>>, OperationResult), TaskPanicked>),
+    Finished(Activity, Result<(Box<Resources>, OperationResult), TaskPanicked>),
     WatchEnded(Result<(), TaskPanicked>),
 }
 
 #[derive(Clone)]
-pub(super) struct Args<O> {
-    pub(super) context: JobContext<O>,
+pub(super) struct Args {
+    pub(super) context: JobContext,
     pub(super) limits: SharedLimits,
     pub(super) id: VolumeId,
 }
 
-pub(super) struct Volume<O: NodeDrivers> {
-    args: Args<O>,
+pub(super) struct Volume {
+    args: Args,
     machine: VolumeStateMachine,
     started: Instant,
     /// A running operation has the resources of its activity.
     running: BTreeMap<Activity, TaskHandle>,
-    resources: BTreeMap<Activity, Box<Resources<O>>>,
+    resources: BTreeMap<Activity, Box<Resources>>,
     timer: Option<TimerHandle>,
     troubles: Arc<[VolumeTrouble]>,
     /// The last report of a backup. It is logged once, however often its write is retried.
@@ -57,11 +56,11 @@ pub(super) struct Volume<O: NodeDrivers> {
     _usage: TaskHandle,
 }
 
-impl<O: NodeDrivers> Actor for Volume<O> {
-    type Msg = Msg<O>;
-    type Args = Args<O>;
+impl Actor for Volume {
+    type Msg = Msg;
+    type Args = Args;
 
-    async fn start(ctx: &ActorContext<Self>, args: Args<O>) -> Result<Self, Crash> {
+    async fn start(ctx: &ActorContext<Self>, args: Args) -> Result<Self, Crash> {
         let node = &args.context.node;
         ctx.watch(node.published.cluster.subscribe(), || Msg::Changed);
         ctx.watch(node.channels.is_unsealed.subscribe(), || Msg::Changed);
@@ -80,7 +79,7 @@ impl<O: NodeDrivers> Actor for Volume<O> {
         Ok(volume)
     }
 
-    async fn handle(&mut self, ctx: &ActorContext<Self>, msg: Msg<O>) -> Result<(), Crash> {
+    async fn handle(&mut self, ctx: &ActorContext<Self>, msg: Msg) -> Result<(), Crash> {
         match msg {
             Msg::Changed => self.step(ctx, Input::Changed),
             Msg::Connected(activity, connection) => {
@@ -127,7 +126,7 @@ impl<O: NodeDrivers> Actor for Volume<O> {
     }
 }
 
-impl<O: NodeDrivers> Volume<O> {
+impl Volume {
     fn step(&mut self, ctx: &ActorContext<Self>, input: Input<Activity>) {
         let node = Arc::clone(&self.args.context.node);
         with_context(&node, self.started, |context| {

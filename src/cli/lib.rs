@@ -112,6 +112,7 @@ mod tests;
 use std::ffi::OsString;
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use futures::future::LocalBoxFuture;
 use mill_model::DeployId;
 
 pub use backup::{BackupSettings, is_backup, write_scheduled as write_backup};
@@ -318,11 +319,16 @@ impl Client {
     }
 
     /// Runs the command to its end, and reports its error.
-    pub async fn run_in(&self, shell: Shell, ui: &mut ui::Ui<'_>) -> Exit {
-        match Box::pin(self.execute(shell, ui)).await {
-            Ok(()) => Exit::Ok,
-            Err(error) => report_to(ui, &error),
-        }
+    ///
+    /// The body of an `async fn` is compiled in the crate that polls it. With a boxed future, all commands are compiled here
+    /// once, and not again in the binary and in each test program.
+    pub fn run_in<'a>(&'a self, shell: Shell, ui: &'a mut ui::Ui<'_>) -> LocalBoxFuture<'a, Exit> {
+        Box::pin(async move {
+            match Box::pin(self.execute(shell, ui)).await {
+                Ok(()) => Exit::Ok,
+                Err(error) => report_to(ui, &error),
+            }
+        })
     }
 
     async fn execute(&self, shell: Shell, ui: &mut ui::Ui<'_>) -> Result<(), CliError> {

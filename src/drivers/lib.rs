@@ -14,6 +14,7 @@ pub mod datapath;
 pub mod disk;
 pub mod dns;
 mod error_chain;
+pub mod fakes;
 mod files;
 pub mod handover;
 pub mod host;

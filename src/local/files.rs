@@ -4,6 +4,8 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
+use tokio::sync::oneshot;
+
 /// Replaces a file in a user's directory. A failure leaves the old file, and no other file is touched.
 pub fn write_atomically(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
@@ -57,13 +59,20 @@ pub fn has_reflinks(directory: &Path) -> bool {
     empty().zip(empty()).is_some_and(|(clone, source)| rustix::fs::ioctl_ficlone(clone, source).is_ok())
 }
 
-/// Does on a thread of its own what blocks: an fsync may take a second on a bad day.
+/// Runs blocking work on another thread, such as an fsync, which can take a second. A panic of the work is resumed here.
 ///
 /// # Errors
-/// `Interrupted`: the process ends before it is done.
+/// `Interrupted`: the process ends before the work is done.
 pub async fn off_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
+    let (sender, result) = oneshot::channel();
+    run_blocking(Box::new(move || drop(sender.send(work())))).await?;
+    result.await.map_err(|dropped| io::Error::new(io::ErrorKind::Interrupted, dropped))
+}
+
+/// The part of [`off_thread`] that isn't generic, so that tokio's task code is compiled once for all callers.
+async fn run_blocking(work: Box<dyn FnOnce() + Send>) -> io::Result<()> {
     match tokio::task::spawn_blocking(work).await {
-        Ok(done) => Ok(done),
+        Ok(()) => Ok(()),
         Err(error) => match error.try_into_panic() {
             Ok(panic) => std::panic::resume_unwind(panic),
             // Only a runtime that shuts down cancels such work.

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
+use async_trait::async_trait;
 use mill_actors::kit::{ActorTree, Introspect, LifecycleState, TreeEnd};
 use mill_actors::node::{self, Settings};
 use mill_actors::plane;
@@ -18,12 +19,13 @@ use mill_drivers::acme::FakeAcme;
 use mill_drivers::containers::Containers as _;
 use mill_drivers::disk::{Crash, FakeDisk};
 use mill_drivers::dns::FakeNameServer;
+use mill_drivers::fakes::Fakes;
 use mill_drivers::ingress::FakeIngress;
 use mill_drivers::logs::{FakeLogs, Logs as _};
 use mill_drivers::mesh::FakeMesh;
 use mill_drivers::net::FakeNet;
 use mill_drivers::node_directory::NodeDirectory;
-use mill_drivers::node_drivers::{Fakes, NodeDriverSet};
+use mill_drivers::node_drivers::NodeDrivers;
 use mill_drivers::process::{self, Launcher, ProcessError};
 use mill_drivers::random::SeededRandom;
 use mill_fsm::{Alloc, Cluster};
@@ -41,9 +43,6 @@ pub(super) const WEB: &str = r#"service "web" {
     port 3000
     health path="/health"
 }"#;
-
-/// All that a node's tree touches here.
-type Outside = NodeDriverSet<Fakes, FakeDisk, SeededRandom, FakeLogs, Planes, FakeNet, FakeMesh, FakeAcme>;
 
 /// The machine of one node: its containers, disk, images and output, which a dead daemon leaves as they are.
 pub(super) struct TestNode {
@@ -95,6 +94,7 @@ impl Planes {
     }
 }
 
+#[async_trait]
 impl Launcher for Planes {
     async fn run(&self) -> Result<process::LaunchEnd, ProcessError> {
         if self.is_broken.load(Ordering::Relaxed) {
@@ -106,7 +106,10 @@ impl Launcher for Planes {
         let running = Arc::clone(&self.running);
         // A task of its own: who starts a process and dies doesn't take it along.
         let started = tokio::spawn(async move {
-            let plane = plane::start(config, logs, mesh, ingress, Arc::new(timings())).await.ok()?;
+            let plane =
+                plane::start(config, Arc::new(logs), Arc::new(mesh), Arc::new(ingress), Arc::new(timings()))
+                    .await
+                    .ok()?;
             *running.lock().unwrap() = Some(plane);
             Some(())
         });
@@ -146,7 +149,7 @@ impl TestNode {
             name_server: Arc::new(FakeNameServer),
             datapath_state: None,
             freezer: Arc::new(containers.clone()),
-            probes: plane::ProbeServer::new(net.clone(), move |_| Some(containers.running())),
+            probes: plane::ProbeServer::new(Arc::new(net.clone()), move |_| Some(containers.running())),
         };
         let planes = Planes {
             config,
@@ -193,7 +196,7 @@ impl TestNode {
             NodeDirectory::open(&data).map_err(|error| error.to_string())
         });
         let published = PublishedState::default();
-        let args = node::Args::<Outside> {
+        let args = node::Args {
             settings: Settings {
                 name: self.name.parse().unwrap(),
                 advertise: self.advertise,
@@ -208,15 +211,15 @@ impl TestNode {
                 cgroup_parent: "/mill".to_owned(),
             },
             home: Arc::new(home.await),
-            outside: NodeDriverSet {
-                drivers: self.fakes.clone(),
-                disk: self.disk.clone(),
-                random: self.random.clone(),
-                logs: self.logs.clone(),
-                plane: self.planes.clone(),
-                net: self.net.clone(),
-                mesh: self.planes.mesh.clone(),
-                acme: self.acme.clone(),
+            outside: NodeDrivers {
+                drivers: self.fakes.drivers(),
+                disk: Arc::new(self.disk.clone()),
+                random: Arc::new(self.random.clone()),
+                logs: Arc::new(self.logs.clone()),
+                plane: Arc::new(self.planes.clone()),
+                net: Arc::new(self.net.clone()),
+                mesh: Arc::new(self.planes.mesh.clone()),
+                acme: Arc::new(self.acme.clone()),
             },
             published: published.clone(),
             containerd: None,

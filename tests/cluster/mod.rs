@@ -53,7 +53,7 @@ mod withdrawal;
 
 use std::time::Duration;
 
-use mill_drivers::node_drivers::Fakes;
+use mill_drivers::fakes::Fakes;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 

@@ -6,8 +6,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use mill_drivers::fakes::Fakes;
 use mill_drivers::mesh::FakeMesh;
-use mill_drivers::node_drivers::Fakes;
 use mill_drivers::probes::Answer;
 use mill_model::ContainerName;
 use tokio::time::Instant;

@@ -20,7 +20,7 @@ use mill_actors::rpc::Peers;
 use mill_control::leader::{DownNodes, LeaderInput, decide};
 use mill_control::prefetch::PrefetchTracker;
 use mill_drivers::clock::{Clock as _, SystemClock};
-use mill_drivers::disk::{Directory as _, Disk as _, RealDisk};
+use mill_drivers::disk::{Disk as _, RealDisk};
 use mill_drivers::net::FakeNet;
 use mill_fsm::{Cluster, Command, DeployKind, Entry};
 use mill_model::node::NodeFacts;
@@ -122,15 +122,15 @@ impl Log {
     async fn start(directory: &Path) -> Outcome<Self> {
         let published = PublishedState::default();
         let args = Args {
-            disk: RealDisk,
+            disk: Arc::new(RealDisk),
             directory: directory.to_owned(),
-            clock: SystemClock,
+            clock: Arc::new(SystemClock),
             node: NodeId(1),
             log: 1,
             had_state: false,
             founds: true,
             peers: Peers::new(
-                FakeNet::default(),
+                Arc::new(FakeNet::default()),
                 Ipv4Addr::LOCALHOST.into(),
                 published.cluster.subscribe(),
                 published.congestion_factor.subscribe(),
@@ -139,7 +139,7 @@ impl Log {
             seed: 1,
             published: published.clone(),
         };
-        let tree = ActorTree::start::<Raft<RealDisk, SystemClock>>("raft", args, Arc::default()).await?;
+        let tree = ActorTree::start::<Raft>("raft", args, Arc::default()).await?;
         let mut role = published.role.subscribe();
         tokio::time::timeout(WITHIN, role.wait_for(|role| role.is_leading)).await??;
         drop(role);

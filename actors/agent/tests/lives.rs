@@ -3,6 +3,7 @@
 use mill_drivers::containers::{ExecOutcome, StartError};
 use mill_drivers::images::PullError;
 use mill_drivers::probes::Answer;
+use mill_drivers::records::Records as _;
 use mill_drivers::sockets::{Listener, SocketHolder};
 use mill_drivers::volumes::VolumeError;
 use mill_model::spec::{VolumeKind, VolumeMount};

@@ -12,8 +12,9 @@ use std::time::Duration;
 
 use mill_alloc::{Assignment, Kind, LastReported};
 use mill_control::dispatch::Outcome;
+use mill_drivers::clock::Clock as _;
 use mill_drivers::containers::Script;
-use mill_drivers::node_drivers::Fakes;
+use mill_drivers::fakes::Fakes;
 use mill_fsm::Cluster;
 use mill_model::ports::{Port, Protocol};
 use mill_model::spec::{ContainerSpec, HealthCheck, Probe, Stop};
@@ -158,7 +159,7 @@ impl TestAgent {
             Ok(())
         });
         let home = AllocContext {
-            drivers: self.fakes.clone(),
+            drivers: self.fakes.drivers(),
             node: "node-1".parse().unwrap(),
             address: "127.0.0.1".parse().unwrap(),
             streams,
@@ -179,7 +180,7 @@ impl TestAgent {
         };
         let withdraw: Withdraw = Arc::new(|_| Box::pin(async {}));
         let args = Args { home, pulls: PullProgress::default(), withdraw };
-        let tree = ActorTree::start::<Agent<Fakes>>("agent", args, Arc::new(Timings::default())).await;
+        let tree = ActorTree::start::<Agent>("agent", args, Arc::new(Timings::default())).await;
         self.agent = Some(tree.unwrap());
     }
 

@@ -4,21 +4,20 @@ use mill_api::actors::{self, Actor, ActorError, ActorStatus, Actors, Busy, Resta
 use mill_api::endpoint::EmptyAnswer;
 use mill_api::{ApiError, Code};
 
-use crate::backend::Backend;
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
 use crate::kit::{ActorInfo, LifecycleState, RestartError};
 
-pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+pub(in crate::http) fn serve(router: &mut Router) {
     router.serve(actors::GET, trees).serve(actors::RESTART, restart);
 }
 
-async fn trees<B: Backend>(Call { server, .. }: Call<B>) -> Answer<Actors> {
+async fn trees(Call { server, .. }: Call) -> Answer<Actors> {
     both(&server).await
 }
 
 /// Both trees as they are now.
-pub(super) async fn both<B: Backend>(server: &Server<B>) -> Result<Actors, ApiError> {
+pub(super) async fn both(server: &Server) -> Result<Actors, ApiError> {
     let daemon = server.backend.daemon_actors().ok_or_else(starting)?;
     let (daemon, plane) = tokio::join!(daemon.tree(), server.backend.plane_actors());
     let (plane, plane_problem) = match plane {
@@ -28,8 +27,8 @@ pub(super) async fn both<B: Backend>(server: &Server<B>) -> Result<Actors, ApiEr
     Ok(Actors { node: server.node_name(), daemon: actor(daemon), plane, plane_problem })
 }
 
-async fn restart<B: Backend>(
-    Call { server, caller, .. }: Call<B>,
+async fn restart(
+    Call { server, caller, .. }: Call,
     RestartActor { path }: RestartActor,
 ) -> Answer<EmptyAnswer> {
     // It changes nothing that is replicated, so this node's log is where it is written down.

@@ -10,7 +10,6 @@ use mill_api::names::in_mill;
 use mill_api::{ApiError, Code};
 use mill_drivers::docker::{self, DockerError};
 use mill_drivers::error_chain;
-use mill_drivers::images::Images as _;
 use mill_fsm::DataCommand;
 use mill_model::limits::PATH_BYTES_MAX;
 use mill_model::ports::Protocol;
@@ -18,7 +17,6 @@ use mill_model::volume::ReplicaPath;
 use mill_model::{ProjectName, VolumeId};
 use tokio::time::timeout;
 
-use crate::backend::Backend;
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
 
@@ -28,12 +26,12 @@ const DOCKER_TIMEOUT: Duration = Duration::from_secs(5);
 /// A request returns after this time, well before its client gives up. The pull continues.
 const PREFETCH_WAIT: Duration = Duration::from_secs(20);
 
-pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+pub(in crate::http) fn serve(router: &mut Router) {
     router.serve(adoption::FIND, find).serve(adoption::PREFETCH, prefetch).serve(adoption::ASSIGN, assign);
 }
 
-async fn find<B: Backend>(
-    Call { server, caller, cluster, .. }: Call<B>,
+async fn find(
+    Call { server, caller, cluster, .. }: Call,
     project: ProjectName,
 ) -> Answer<Vec<DockerProject>> {
     let down = server.down();
@@ -52,10 +50,7 @@ async fn find<B: Backend>(
     Ok(join_all(searches).await.into_iter().filter_map(|found| found.ok()?).flatten().collect())
 }
 
-async fn local<B: Backend>(
-    server: &Server<B>,
-    project: &ProjectName,
-) -> Result<Vec<DockerProject>, DockerError> {
+async fn local(server: &Server, project: &ProjectName) -> Result<Vec<DockerProject>, DockerError> {
     if !docker::is_running() {
         return Ok(vec![]);
     }
@@ -89,10 +84,7 @@ async fn local<B: Backend>(
     Ok(names.into_iter().map(describe).collect())
 }
 
-async fn prefetch<B: Backend>(
-    Call { server, .. }: Call<B>,
-    request: PrefetchRequest,
-) -> Answer<PrefetchResult> {
+async fn prefetch(Call { server, .. }: Call, request: PrefetchRequest) -> Answer<PrefetchResult> {
     let failed = |error: &dyn std::error::Error| {
         ApiError::new(Code::NoImage, format!("{} can't pull {}", server.node_name(), request.image))
             .because(error_chain(error))
@@ -102,8 +94,8 @@ async fn prefetch<B: Backend>(
     // Another node may have received it a moment ago.
     server.reaches(|cluster| image.pushed_id().is_none() || cluster.pushed_image(&image).is_some()).await;
 
-    let images = server.backend.images().clone();
-    let pull = timeout(server.timings.pull_deadline, async move { images.pull(&image, drop).await });
+    let images = server.backend.drivers().images.clone();
+    let pull = timeout(server.timings.pull_deadline, async move { images.pull(&image, &drop).await });
     let Ok(ended) = timeout(PREFETCH_WAIT, tokio::spawn(pull)).await else {
         return Ok(PrefetchResult { ready: false });
     };
@@ -112,11 +104,7 @@ async fn prefetch<B: Backend>(
     Ok(PrefetchResult { ready: true })
 }
 
-async fn assign<B: Backend>(
-    Call { server, caller, .. }: Call<B>,
-    id: VolumeId,
-    place: ReplicaPath,
-) -> Answer<EmptyAnswer> {
+async fn assign(Call { server, caller, .. }: Call, id: VolumeId, place: ReplicaPath) -> Answer<EmptyAnswer> {
     if !place.path.starts_with('/') || place.path.len() > PATH_BYTES_MAX {
         return Err(ApiError::new(Code::BadRequest, "the path can't be used")
             .hint(format!("name an absolute path of at most {PATH_BYTES_MAX} bytes")));

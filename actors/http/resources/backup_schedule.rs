@@ -13,13 +13,12 @@ use mill_model::schedule::{NEVER, next_time, time_zone};
 use mill_model::spec::defaults::BACKUPS_KEPT;
 
 use super::transfers::refused;
-use crate::backend::Backend;
 use crate::http::router::{Answer, Call, Router};
 
 /// Longest cron expression. One that lists every minute, hour and day has about 350 bytes.
 const EXPRESSION_BYTES_MAX: usize = 512;
 
-pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+pub(in crate::http) fn serve(router: &mut Router) {
     router.serve(backups::SET_SCHEDULE, set);
 }
 
@@ -41,10 +40,7 @@ pub(super) fn describe(schedule: &StoreSchedule) -> backups::StoreSchedule {
     }
 }
 
-async fn set<B: Backend>(
-    Call { server, caller, cluster, .. }: Call<B>,
-    change: ScheduleChange,
-) -> Answer<Store> {
+async fn set(Call { server, caller, cluster, .. }: Call, change: ScheduleChange) -> Answer<Store> {
     let present = &cluster.backup_store.as_ref().ok_or_else(|| refused(&DataRefusal::NoStore))?.schedule;
     let schedule = changed(present, change, server.now())?;
     let is_set =

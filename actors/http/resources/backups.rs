@@ -12,10 +12,7 @@ use mill_api::secrets::Value;
 use mill_api::{ApiError, ClientError, Code};
 use mill_control::backups::{History, Trouble, is_wanted, series, set_of, state_due, troubles};
 use mill_drivers::backup_file::StateKey;
-use mill_drivers::seal::Seal as _;
-use mill_drivers::store::{
-    self, CLIENT_RETRY_TIME, Location, S3Login, StoreAccess, StoreError, StoreTask, Stores as _,
-};
+use mill_drivers::store::{self, CLIENT_RETRY_TIME, Location, S3Login, StoreAccess, StoreError, StoreTask};
 use mill_drivers::{error_chain, off_thread};
 use mill_fsm::backup::{BackupStore, StoreStatus};
 use mill_fsm::level::{BACKUP_SETS, TRANSFERS};
@@ -28,14 +25,13 @@ use tokio::time::timeout;
 
 use super::backup_schedule;
 use super::transfers::refused;
-use crate::backend::Backend;
 use crate::backups::store::OpenStore;
 use crate::http::refusal::not_proposed;
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
 use crate::raft::ProposeError;
 
-pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+pub(in crate::http) fn serve(router: &mut Router) {
     router
         .serve(backups::LIST, list)
         .serve(backups::REQUEST, request)
@@ -45,7 +41,7 @@ pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
         .serve(backups::REMOVE_STORE, remove);
 }
 
-async fn list<B: Backend>(call: Call<B>) -> Answer<Vec<StoredBackup>> {
+async fn list(call: Call) -> Answer<Vec<StoredBackup>> {
     let all = visible(&call).await?;
     let cluster = call.server.cluster();
     let latest: BTreeSet<&str> = History::new(&cluster, &all).all_latest().map(|it| it.id.as_str()).collect();
@@ -63,8 +59,8 @@ async fn list<B: Backend>(call: Call<B>) -> Answer<Vec<StoredBackup>> {
 
 /// Returns the backup that a restore of a volume reads: the one that is named, which may be another volume's, or its latest. If
 /// `together` is set, the others of its instant follow.
-pub(super) async fn choose<B: Backend>(
-    call: &Call<B>,
+pub(super) async fn choose(
+    call: &Call,
     id: &VolumeId,
     named: Option<&str>,
     together: bool,
@@ -95,7 +91,7 @@ pub(super) async fn choose<B: Backend>(
 }
 
 /// Returns true if the store has a backup of one of a project's volumes, or if that is unknown.
-pub(super) async fn may_exist<B: Backend>(call: &Call<B>, project: &ProjectName) -> bool {
+pub(super) async fn may_exist(call: &Call, project: &ProjectName) -> bool {
     if call.server.cluster().backup_store.is_none() {
         return false;
     }
@@ -106,7 +102,7 @@ pub(super) async fn may_exist<B: Backend>(call: &Call<B>, project: &ProjectName)
 }
 
 /// The snapshots of volumes and of the state that the caller may see.
-async fn visible<B: Backend>(Call { server, caller, .. }: &Call<B>) -> Answer<Vec<Snapshot>> {
+async fn visible(Call { server, caller, .. }: &Call) -> Answer<Vec<Snapshot>> {
     let listing = timeout(server.timings.store_question_deadline, list_store(server)).await;
     let mut all = listing.map_err(|_| {
         ApiError::new(Code::Deadline, format!("{} is still reading the list of backups", server.node_name()))
@@ -122,11 +118,12 @@ async fn visible<B: Backend>(Call { server, caller, .. }: &Call<B>) -> Answer<Ve
 }
 
 /// Lists the store in a task that outlives the request for as long as it fills the node's cache.
-async fn list_store<B: Backend>(server: &Server<B>) -> Answer<Vec<Snapshot>> {
+async fn list_store(server: &Server) -> Answer<Vec<Snapshot>> {
     let cluster = server.cluster();
     cluster.backup_store.as_ref().ok_or_else(|| refused(&DataRefusal::NoStore))?;
-    let mut store = OpenStore::of(&cluster, server.backend.stores(), server.backend.seal())
-        .map_err(|error| unusable(server, &error))?;
+    let mut store =
+        OpenStore::of(&cluster, &server.backend.drivers().stores, &*server.backend.drivers().seal)
+            .map_err(|error| unusable(server, &error))?;
     store.retry_time = CLIENT_RETRY_TIME;
     let turn = Arc::clone(&server.caches.store_turn).lock_owned().await;
     // It ends before the request's deadline, so that a client gets the cause.
@@ -148,10 +145,7 @@ async fn list_store<B: Backend>(server: &Server<B>) -> Answer<Vec<Snapshot>> {
     Ok(listed.map_err(|error| unusable(server, &error))?.snapshots)
 }
 
-async fn request<B: Backend>(
-    Call { server, caller, cluster, .. }: Call<B>,
-    id: VolumeId,
-) -> Answer<EmptyAnswer> {
+async fn request(Call { server, caller, cluster, .. }: Call, id: VolumeId) -> Answer<EmptyAnswer> {
     let is_away = |volume: &&mill_fsm::volume::Volume| {
         !cluster.nodes.contains_key(&volume.node) || server.down().contains(&volume.node)
     };
@@ -166,10 +160,7 @@ async fn request<B: Backend>(
     Ok(EmptyAnswer {})
 }
 
-async fn cancel<B: Backend>(
-    Call { server, caller, cluster, .. }: Call<B>,
-    id: VolumeId,
-) -> Answer<EmptyAnswer> {
+async fn cancel(Call { server, caller, cluster, .. }: Call, id: VolumeId) -> Answer<EmptyAnswer> {
     // The volume may be a companion of one that is due.
     let own = cluster.volumes.keys().filter(|other| other.project == id.project);
     let mut wanted: Vec<&VolumeId> = own
@@ -190,11 +181,11 @@ async fn cancel<B: Backend>(
     Ok(EmptyAnswer {})
 }
 
-async fn show<B: Backend>(Call { server, cluster, .. }: Call<B>) -> Answer<Store> {
+async fn show(Call { server, cluster, .. }: Call) -> Answer<Store> {
     describe(&server, &cluster, false)
 }
 
-pub(super) fn describe<B: Backend>(server: &Server<B>, cluster: &Cluster, created: bool) -> Answer<Store> {
+pub(super) fn describe(server: &Server, cluster: &Cluster, created: bool) -> Answer<Store> {
     let store = cluster
         .backup_store
         .as_ref()
@@ -214,21 +205,18 @@ pub(super) fn describe<B: Backend>(server: &Server<B>, cluster: &Cluster, create
     })
 }
 
-async fn set<B: Backend>(
-    Call { server, caller, cluster, .. }: Call<B>,
-    request: StoreRequest,
-) -> Answer<Store> {
+async fn set(Call { server, caller, cluster, .. }: Call, request: StoreRequest) -> Answer<Store> {
     if cluster.level < TRANSFERS {
         return Err(not_proposed(ProposeError::Level { needs: TRANSFERS, level: cluster.level }));
     }
     let (mut access, passphrase) = read(request)?;
     // With it, a repository that has lost its key files gets a new one.
-    let present = OpenStore::of(&cluster, server.backend.stores(), server.backend.seal());
+    let present = OpenStore::of(&cluster, &server.backend.drivers().stores, &*server.backend.drivers().seal);
     access.key = present.map(|store| store.access.key).unwrap_or_default();
     let task = StoreTask::Open { passphrase: passphrase.expose().clone(), may_create: !cluster.is_rehearsal };
     let opening = StoreAccess { is_read_only: cluster.is_rehearsal, ..access.clone() };
     let request = store::StoreRequest { access: opening, task, retry_time: CLIENT_RETRY_TIME };
-    let open = server.backend.stores().run(request, Arc::default());
+    let open = server.backend.drivers().stores.run(request, Arc::default());
     let opened = in_time(&server, server.timings.api_write_deadline / 2, open).await?;
     let crashed = |error: &dyn std::error::Error| {
         ApiError::new(Code::Crashed, "the store's key can't be encrypted").because(error_chain(error))
@@ -239,8 +227,13 @@ async fn set<B: Backend>(
     let json = SecretBox::new(serde_json::to_vec(&access).map_err(|error| crashed(&error))?);
     let store = successor(&cluster, &access.location, server.now());
     let command = || {
-        let sealed =
-            server.backend.seal().seal(BackupStore::LABEL, &json).map_err(|error| crashed(&error))?.into();
+        let sealed = server
+            .backend
+            .drivers()
+            .seal
+            .seal(BackupStore::LABEL, &json)
+            .map_err(|error| crashed(&error))?
+            .into();
         Ok(DataCommand::SetStore(Some(Box::new(BackupStore { sealed, ..store.clone() }))).into())
     };
     server.propose_sealed(&caller.doing(&access.location), command).await?;
@@ -255,7 +248,7 @@ async fn set<B: Backend>(
 }
 
 /// Names the nodes that don't find the repository. The directory is then likely on one node's disk, and is lost with that node.
-async fn unshared<B: Backend>(server: &Server<B>, cluster: &Cluster) -> Option<String> {
+async fn unshared(server: &Server, cluster: &Cluster) -> Option<String> {
     let mut questions = vec![];
     for (id, node) in cluster.nodes.iter().filter(|(_, node)| node.facts.name != server.node_name()) {
         let Ok(api) = server.api_of(*id) else { continue };
@@ -322,7 +315,7 @@ fn read(StoreRequest { location, passphrase, s3 }: StoreRequest) -> Answer<(Stor
     Ok((StoreAccess { location, s3, ..StoreAccess::default() }, SecretBox::new(text(&passphrase)?)))
 }
 
-async fn remove<B: Backend>(Call { server, caller, .. }: Call<B>) -> Answer<EmptyAnswer> {
+async fn remove(Call { server, caller, .. }: Call) -> Answer<EmptyAnswer> {
     server
         .write(&caller.answering(&EmptyAnswer {}), DataCommand::SetStore(None).into(), |cluster, _| {
             cluster.backup_store.is_none()
@@ -331,8 +324,8 @@ async fn remove<B: Backend>(Call { server, caller, .. }: Call<B>) -> Answer<Empt
     Ok(EmptyAnswer {})
 }
 
-async fn in_time<B: Backend, T>(
-    server: &Server<B>,
+async fn in_time<T>(
+    server: &Server,
     within: std::time::Duration,
     work: impl Future<Output = Result<T, StoreError>>,
 ) -> Answer<T> {
@@ -341,7 +334,7 @@ async fn in_time<B: Backend, T>(
     answer.map_err(|error| unusable(server, &error))
 }
 
-fn unusable<B: Backend>(server: &Server<B>, error: &StoreError) -> ApiError {
+fn unusable(server: &Server, error: &StoreError) -> ApiError {
     let hint = match error {
         StoreError::Passphrase => "enter it again, or choose a location that has no repository yet",
         StoreError::Missing { .. } if error.is_missing_directory() => backups::SHARE_DIRECTORY,

@@ -9,7 +9,6 @@ use mill_api::builders::{self, BlobImport, BuilderRequest, INPUTS, SCRIPT, conte
 use mill_api::images::BlobEnd;
 use mill_api::tasks::Task;
 use mill_api::{ApiError, Code};
-use mill_drivers::containers::Containers as _;
 use mill_drivers::images::BlobStore;
 use mill_drivers::{error_chain, off_thread, tree};
 use mill_fsm::{Cluster, Node};
@@ -28,7 +27,6 @@ use super::deploys::images::pin_task;
 use super::deploys::pushed_images;
 use super::images::unstored;
 use super::tasks::{no_image, submit};
-use crate::backend::Backend;
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
 
@@ -44,12 +42,12 @@ const BUDGETED_BUILD_DISK: Bytes = Bytes(4 << 30);
 /// Bytes that one request imports. A slow disk takes a few seconds for them.
 const IMPORT_BYTES_MAX: u64 = 64 << 20;
 
-pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+pub(in crate::http) fn serve(router: &mut Router) {
     router.serve(builders::START, start).serve(builders::IMPORT, import);
 }
 
-async fn start<B: Backend>(
-    Call { server, caller, .. }: Call<B>,
+async fn start(
+    Call { server, caller, .. }: Call,
     project: ProjectName,
     request: BuilderRequest,
 ) -> Answer<Task> {
@@ -77,7 +75,7 @@ async fn start<B: Backend>(
             .because(reason)
             .hint("check `builder` in `mill settings`, and run the command again"));
     }
-    pin_task(&server.backend, &server.timings, &cluster, &mut spec)
+    pin_task(&*server.backend, &server.timings, &cluster, &mut spec)
         .await
         .map_err(|unresolved| no_image(&unresolved))?;
     submit(&server, &caller, spec.name, spec.tasks.remove(0), None).await
@@ -86,7 +84,7 @@ async fn start<B: Backend>(
 /// Chooses a node with the label `builder`, or else the one with the most memory.
 ///
 /// The choice ignores the load, so that each build finds the cache of the last.
-fn choose_node<'a, B: Backend>(server: &Server<B>, cluster: &'a Cluster, grant: &Grant) -> Answer<&'a Node> {
+fn choose_node<'a>(server: &Server, cluster: &'a Cluster, grant: &Grant) -> Answer<&'a Node> {
     let down = server.down();
     let is_usable = |node: &&Node| {
         let is_granted = grant.node_labels.iter().all(|(label, value)| node.labels.get(label) == Some(value));
@@ -152,8 +150,8 @@ fn confine(task: &mut TaskSpec, node: &Node, grant: &Grant) {
     }
 }
 
-async fn import<B: Backend>(
-    Call { server, cluster, .. }: Call<B>,
+async fn import(
+    Call { server, cluster, .. }: Call,
     project: ProjectName,
     request: BlobImport,
 ) -> Answer<BlobEnd> {
@@ -167,7 +165,7 @@ async fn import<B: Backend>(
     };
 
     let container = ContainerName { alloc: builder.clone(), incarnation: alloc.status.incarnation };
-    let root = server.backend.containers().open_root(&container).await;
+    let root = server.backend.drivers().containers.open_root(&container).await;
     let root = Arc::new(root.map_err(io::Error::other).map_err(unreadable)?);
     let store = BlobStore::in_directory(&server.data_dir());
     let end = offset.saturating_add(IMPORT_BYTES_MAX);

@@ -10,14 +10,13 @@ use mill_fsm::{Command, KeyRotation};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
-use crate::backend::Backend;
 use crate::http::router::{Answer, Call, Router};
 
-pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+pub(in crate::http) fn serve(router: &mut Router) {
     router.serve(certs::LIST, list).serve(certs::ROTATE_CA, rotate);
 }
 
-async fn list<B: Backend>(Call { server, .. }: Call<B>) -> Answer<Vec<Certificate>> {
+async fn list(Call { server, .. }: Call) -> Answer<Vec<Certificate>> {
     let member = server.member.borrow().clone();
     let chain = member.map(|member| member.certificate_chain.clone()).unwrap_or_default();
     // The new CA as an old one signed it is the way between the two, and no CA of its own.
@@ -43,10 +42,7 @@ async fn list<B: Backend>(Call { server, .. }: Call<B>) -> Answer<Vec<Certificat
     Ok(shown)
 }
 
-async fn rotate<B: Backend>(
-    Call { server, caller, .. }: Call<B>,
-    RotateCa { keep_ms }: RotateCa,
-) -> Answer<RotatedCa> {
+async fn rotate(Call { server, caller, .. }: Call, RotateCa { keep_ms }: RotateCa) -> Answer<RotatedCa> {
     let keep = keep_ms.map_or(server.timings.ca_kept, Duration::from_millis);
     if keep > server.timings.certificate_life {
         let most = server.timings.certificate_life.as_secs() / 86_400;

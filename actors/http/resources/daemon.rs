@@ -1,5 +1,6 @@
 //! The daemon about itself and its machine.
 
+use futures::FutureExt as _;
 use mill_api::daemon::{self, Daemon, DaemonState, InitRequest, Initialized};
 use mill_api::doctor::{self, Check, Finding, Report};
 use mill_api::join::{self, JoinCluster, JoinedCluster};
@@ -11,12 +12,11 @@ use mill_model::{NodeName, Timestamp, Timings};
 use mill_views::backups;
 use mill_views::status::certificate_problems;
 
-use crate::backend::Backend;
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
 use crate::monitor::container_paths::{self, Origins};
 
-pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+pub(in crate::http) fn serve(router: &mut Router) {
     router
         .serve(daemon::GET, daemon)
         .serve(daemon::INIT, init)
@@ -24,7 +24,7 @@ pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
         .serve(doctor::GET, doctor);
 }
 
-async fn daemon<B: Backend>(Call { server, .. }: Call<B>) -> Answer<Daemon> {
+async fn daemon(Call { server, .. }: Call) -> Answer<Daemon> {
     let member = server.member.borrow().clone();
     let leads = server.published.role.borrow().leader.is_some();
     let state = match member {
@@ -45,7 +45,7 @@ async fn daemon<B: Backend>(Call { server, .. }: Call<B>) -> Answer<Daemon> {
     })
 }
 
-async fn doctor<B: Backend>(Call { server, cluster: visible, .. }: Call<B>) -> Answer<Report> {
+async fn doctor(Call { server, cluster: visible, .. }: Call) -> Answer<Report> {
     let mut findings = server.backend.doctor().await;
     let cluster = server.cluster();
     if cluster.nodes.len() > 1 {
@@ -110,19 +110,19 @@ fn voters(quorum: &Quorum) -> Finding {
 
 /// Creates a cluster. The work continues if the client hangs up, so that no incomplete cluster remains. A killed
 /// daemon does leave one. So a node that has an identity is itself asked if it belongs to a cluster.
-async fn init<B: Backend>(Call { server, .. }: Call<B>, request: InitRequest) -> Answer<Initialized> {
+async fn init(Call { server, .. }: Call, request: InitRequest) -> Answer<Initialized> {
     is_free(&server)?;
     let backend = server.backend.clone();
     to_its_end(async move { backend.init(request).await }).await
 }
 
-async fn join<B: Backend>(Call { server, .. }: Call<B>, request: JoinCluster) -> Answer<JoinedCluster> {
+async fn join(Call { server, .. }: Call, request: JoinCluster) -> Answer<JoinedCluster> {
     is_free(&server)?;
     let backend = server.backend.clone();
     to_its_end(async move { backend.join(request).await }).await
 }
 
-pub(super) fn is_free<B: Backend>(server: &Server<B>) -> Result<(), ApiError> {
+pub(super) fn is_free(server: &Server) -> Result<(), ApiError> {
     if !server.cluster().is_bootstrapped() {
         return Ok(());
     }
@@ -135,7 +135,7 @@ pub(super) fn is_free<B: Backend>(server: &Server<B>) -> Result<(), ApiError> {
 pub(super) async fn to_its_end<T: Send + 'static>(
     work: impl Future<Output = Result<T, ApiError>> + Send + 'static,
 ) -> Result<T, ApiError> {
-    tokio::spawn(work).await.unwrap_or_else(|_| {
+    tokio::spawn(work.boxed()).await.unwrap_or_else(|_| {
         Err(ApiError::new(Code::Crashed, "the daemon hit an internal error")
             .hint("see the daemon's log for details; it is safe to try again"))
     })

@@ -13,18 +13,17 @@ use mill_model::dns::{self as model, DOMAIN, DnsTable, Lookup};
 use mill_model::isolation::Callers;
 use mill_model::{ProjectName, Workload};
 
-use crate::backend::Backend;
 use crate::http::lookup;
 use crate::http::router::{Answer, Call, Router};
 
-pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+pub(in crate::http) fn serve(router: &mut Router) {
     router.serve(mill_api::dns::EXPLAIN, explain);
 }
 
 /// RFC 1035 §2.3.4, without the dot at the end.
 const NAME_BYTES_MAX: usize = 253;
 
-async fn explain<B: Backend>(Call { server, cluster, .. }: Call<B>, query: DnsQuery) -> Answer<DnsAnswer> {
+async fn explain(Call { server, cluster, .. }: Call, query: DnsQuery) -> Answer<DnsAnswer> {
     if let Some(name) = &query.project {
         lookup::project(&cluster, name)?;
     }

@@ -15,7 +15,6 @@ use mill_views::View;
 use mill_views::transfers::transfer as describe;
 use tracing::warn;
 
-use crate::backend::Backend;
 use crate::http::refusal::rejected_write;
 use crate::http::router::{Answer, Call, Router};
 
@@ -27,11 +26,11 @@ struct Failover {
     synced_at: Timestamp,
 }
 
-pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+pub(in crate::http) fn serve(router: &mut Router) {
     router.serve(PREVIEW, preview).serve(FAIL_OVER, begin).serve(CONFIRM, confirm);
 }
 
-async fn preview<B: Backend>(Call { server, .. }: Call<B>, id: VolumeId) -> Answer<FailoverPreview> {
+async fn preview(Call { server, .. }: Call, id: VolumeId) -> Answer<FailoverPreview> {
     let cluster = server.cluster();
     let view = server.view(&cluster);
     let Failover { volumes, from, to, synced_at } = check(&view, &id)?;
@@ -55,7 +54,7 @@ async fn preview<B: Backend>(Call { server, .. }: Call<B>, id: VolumeId) -> Answ
     })
 }
 
-async fn begin<B: Backend>(Call { server, caller, .. }: Call<B>, id: VolumeId) -> Answer<Transfer> {
+async fn begin(Call { server, caller, .. }: Call, id: VolumeId) -> Answer<Transfer> {
     let cluster = server.cluster();
     // A client that was interrupted follows it again.
     if let Some(active) = cluster.transfer_of(&id).filter(|it| it.is_failover()) {
@@ -70,7 +69,7 @@ async fn begin<B: Backend>(Call { server, caller, .. }: Call<B>, id: VolumeId) -
     Ok(describe(&server.view(&cluster), &transfer))
 }
 
-async fn confirm<B: Backend>(Call { server, caller, cluster, .. }: Call<B>, id: VolumeId) -> Answer<Volume> {
+async fn confirm(Call { server, caller, cluster, .. }: Call, id: VolumeId) -> Answer<Volume> {
     let volume = super::volumes::describe(&server.view(&cluster), &id)?;
     let here = server.node_name();
     if volume.node != here || volume.node_removed {

@@ -20,10 +20,9 @@ use mill_model::{Issuer, SecretBox};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
-use crate::backend::Backend;
 use crate::http::router::{Answer, Call, Router};
 
-pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+pub(in crate::http) fn serve(router: &mut Router) {
     router
         .serve(routes::CERTIFICATES, list)
         .serve(routes::ADD_CERTIFICATE, add)
@@ -32,7 +31,7 @@ pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
         .serve(routes::SET_ISSUER, set_issuer);
 }
 
-async fn list<B: Backend>(Call { cluster, .. }: Call<B>) -> Answer<Vec<OwnCertificate>> {
+async fn list(Call { cluster, .. }: Call) -> Answer<Vec<OwnCertificate>> {
     let certificates = &cluster.certificates;
     let used: BTreeSet<&str> =
         cluster.routed_hosts().into_iter().filter_map(|host| Some(certificates.shown(host)?.0)).collect();
@@ -43,8 +42,8 @@ async fn list<B: Backend>(Call { cluster, .. }: Call<B>) -> Answer<Vec<OwnCertif
     Ok(own.collect())
 }
 
-async fn add<B: Backend>(
-    Call { server, caller, .. }: Call<B>,
+async fn add(
+    Call { server, caller, .. }: Call,
     AddCertificate { chain, key }: AddCertificate,
 ) -> Answer<Vec<OwnCertificate>> {
     let unusable =
@@ -69,7 +68,7 @@ async fn add<B: Backend>(
         .collect();
     let (caller, chain) = (caller.answering(&told), Arc::<str>::from(checked.chain));
     let command = || {
-        let sealed = |host: &String| Ok((host.clone(), seal(server.backend.seal(), host, &key)?));
+        let sealed = |host: &String| Ok((host.clone(), seal(&*server.backend.drivers().seal, host, &key)?));
         let keys = checked.hosts.iter().map(sealed).collect::<Result<_, ApiError>>()?;
         Ok(Command::AddCertificate(certificate::OwnCertificate {
             chain: Arc::clone(&chain),
@@ -86,7 +85,7 @@ async fn add<B: Backend>(
     Ok(told)
 }
 
-async fn remove<B: Backend>(Call { server, caller, .. }: Call<B>, host: String) -> Answer<EmptyAnswer> {
+async fn remove(Call { server, caller, .. }: Call, host: String) -> Answer<EmptyAnswer> {
     let (caller, host) = (caller.answering(&EmptyAnswer {}), host.to_ascii_lowercase());
     let is_gone = |cluster: &Cluster, _: &_| {
         cluster.certificates.shown(&host).is_none_or(|(name, shown)| name != host || !shown.is_own)
@@ -95,7 +94,7 @@ async fn remove<B: Backend>(Call { server, caller, .. }: Call<B>, host: String) 
     Ok(EmptyAnswer {})
 }
 
-fn seal(seal: &impl Seal, name: &str, key: &SecretBox<Vec<u8>>) -> Result<Arc<[u8]>, ApiError> {
+fn seal(seal: &dyn Seal, name: &str, key: &SecretBox<Vec<u8>>) -> Result<Arc<[u8]>, ApiError> {
     seal.seal(&label(name), key).map(Arc::from).map_err(|error| {
         ApiError::new(Code::Unavailable, "the key can't be encrypted")
             .because(error.to_string())
@@ -103,11 +102,11 @@ fn seal(seal: &impl Seal, name: &str, key: &SecretBox<Vec<u8>>) -> Result<Arc<[u
     })
 }
 
-async fn issuer<B: Backend>(Call { cluster, .. }: Call<B>) -> Answer<Issuer> {
+async fn issuer(Call { cluster, .. }: Call) -> Answer<Issuer> {
     Ok(cluster.certificates.issuer.clone())
 }
 
-async fn set_issuer<B: Backend>(Call { server, caller, .. }: Call<B>, issuer: SetIssuer) -> Answer<Issuer> {
+async fn set_issuer(Call { server, caller, .. }: Call, issuer: SetIssuer) -> Answer<Issuer> {
     let key = issuer.external_account.as_ref().map(external_key).transpose()?;
     let dns_key = issuer.dns_account.as_ref().map(dns_key).transpose()?;
     let issuer = Issuer::from(issuer);
@@ -115,7 +114,8 @@ async fn set_issuer<B: Backend>(Call { server, caller, .. }: Call<B>, issuer: Se
     let caller = caller.answering(&issuer);
     let command = || {
         let sealed = |name, key| {
-            seal(server.backend.seal(), name, key).map(|sealed| ExternalKey { sealed, has_old_key: false })
+            seal(&*server.backend.drivers().seal, name, key)
+                .map(|sealed| ExternalKey { sealed, has_old_key: false })
         };
         Ok(Command::SetIssuer {
             issuer: issuer.clone(),

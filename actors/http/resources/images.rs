@@ -11,14 +11,13 @@ use mill_fsm::{Command, Rejected};
 use mill_model::limits::{IMAGE_COPIES, MANIFEST_BYTES_MAX};
 use mill_model::{Bytes, ImageId, ImageRef, Workload};
 
-use crate::backend::Backend;
 use crate::http::lookup;
 use crate::http::refusal::{not_proposed, rejected_write};
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
 use crate::raft::ProposeError;
 
-pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+pub(in crate::http) fn serve(router: &mut Router) {
     router
         .serve(images::LIST, list)
         .serve(images::PUSH, push)
@@ -26,14 +25,14 @@ pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
         .serve(images::DELETE, delete);
 }
 
-async fn list<B: Backend>(Call { server, cluster, .. }: Call<B>) -> Answer<Images> {
+async fn list(Call { server, cluster, .. }: Call) -> Answer<Images> {
     let down = server.down();
     let copies_wanted = cluster.image_keepers(&down).len().clamp(1, IMAGE_COPIES);
     Ok(Images { platform: platform(), copies_wanted, images: mill_views::images::images(&cluster, &down) })
 }
 
-async fn push<B: Backend>(
-    Call { server, caller, cluster, .. }: Call<B>,
+async fn push(
+    Call { server, caller, cluster, .. }: Call,
     repository: Workload,
     request: PushRequest,
 ) -> Answer<Push> {
@@ -79,17 +78,13 @@ async fn push<B: Backend>(
     Ok(Push { node, image: image.pinned(digest), missing: missing.collect() })
 }
 
-async fn append<B: Backend>(
-    Call { server, .. }: Call<B>,
-    at: BlobPosition,
-    Octets(bytes): Octets,
-) -> Answer<BlobEnd> {
+async fn append(Call { server, .. }: Call, at: BlobPosition, Octets(bytes): Octets) -> Answer<BlobEnd> {
     let store = BlobStore::in_directory(&server.data_dir());
     let offset = store.append(&at.project, &at.digest, at.offset, bytes.into()).await;
     Ok(BlobEnd { offset: offset.map_err(|error| unstored(&server, &error))? })
 }
 
-async fn delete<B: Backend>(Call { server, caller, cluster, .. }: Call<B>, id: ImageId) -> Answer<Image> {
+async fn delete(Call { server, caller, cluster, .. }: Call, id: ImageId) -> Answer<Image> {
     let image = mill_views::images::images(&cluster, &server.down())
         .into_iter()
         .find(|image| image.image.pushed_id().as_ref() == Some(&id));
@@ -106,7 +101,7 @@ async fn delete<B: Backend>(Call { server, caller, cluster, .. }: Call<B>, id: I
     Ok(image)
 }
 
-pub(super) fn unstored<B: Backend>(server: &Server<B>, error: &BlobError) -> ApiError {
+pub(super) fn unstored(server: &Server, error: &BlobError) -> ApiError {
     let node = server.node_name();
     let (code, hint) = match error {
         BlobError::NoRoom { .. } => (

@@ -15,17 +15,16 @@ use sha2::{Digest as _, Sha256};
 
 use super::actors::both;
 use super::{registries, secrets, tokens};
-use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
 use crate::http::streams::progress::add_tail;
 
-pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+pub(in crate::http) fn serve(router: &mut Router) {
     router.serve(inspect::GET, one);
 }
 
-async fn one<B: Backend>(Call { server, caller, cluster, .. }: Call<B>, name: String) -> Answer<Inspected> {
+async fn one(Call { server, caller, cluster, .. }: Call, name: String) -> Answer<Inspected> {
     let view = server.whole_view(&cluster, &caller).await;
     let mut anything = anything(&view, &server, &caller);
     let may_see_actors = Access::SeeAll.admits(&caller.role, None);
@@ -89,7 +88,7 @@ fn is_unknown(found: &Result<ObjectRef, ApiError>) -> bool {
 }
 
 /// Returns everything that the caller may see, except actors.
-fn anything<B: Backend>(view: &View<'_>, server: &Server<B>, caller: &Caller) -> ObjectIndex {
+fn anything(view: &View<'_>, server: &Server, caller: &Caller) -> ObjectIndex {
     let cluster = view.cluster;
     let tasks = mill_views::tasks::ids(view);
     let known = view.known();
@@ -108,12 +107,7 @@ fn anything<B: Backend>(view: &View<'_>, server: &Server<B>, caller: &Caller) ->
     }
 }
 
-fn describe<B: Backend>(
-    server: &Server<B>,
-    view: &View<'_>,
-    trees: Option<Actors>,
-    thing: &ObjectRef,
-) -> Option<Inspected> {
+fn describe(server: &Server, view: &View<'_>, trees: Option<Actors>, thing: &ObjectRef) -> Option<Inspected> {
     let all = server.cluster();
     match thing {
         ObjectRef::Known(target) => mill_views::inspect::inspect(view, target),

@@ -16,17 +16,16 @@ use mill_model::{NodeId, SecretBox, TokenId};
 use sha2::{Digest as _, Sha256};
 use tokio::time::{Instant, sleep};
 
-use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::refusal::key_replaced;
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
 
-pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+pub(in crate::http) fn serve(router: &mut Router) {
     router.serve(join::ADMIT, join);
 }
 
-async fn join<B: Backend>(Call { server, caller, .. }: Call<B>, request: JoinRequest) -> Answer<Admitted> {
+async fn join(Call { server, caller, .. }: Call, request: JoinRequest) -> Answer<Admitted> {
     let cluster = server.cluster();
     check(&request, &cluster, server.now(), server.timings.clock_skew_max)?;
     let shared = server.backend.shared()?;
@@ -90,8 +89,8 @@ async fn join<B: Backend>(Call { server, caller, .. }: Call<B>, request: JoinReq
     })
 }
 
-fn sign<B: Backend>(
-    server: &Server<B>,
+fn sign(
+    server: &Server,
     shared: &ClusterKeys,
     key: &TlsPublicKey,
     node: &mill_fsm::Node,
@@ -108,10 +107,7 @@ fn sign<B: Backend>(
 
 /// Returns the keys of the state in which the machine was admitted. Keys that were replaced before that were never
 /// encrypted for the machine. Keys that are replaced later are encrypted for it too.
-pub(super) async fn newest_keys<B: Backend>(
-    server: &Server<B>,
-    mut shared: ClusterKeys,
-) -> Result<ClusterKeys, ApiError> {
+pub(super) async fn newest_keys(server: &Server, mut shared: ClusterKeys) -> Result<ClusterKeys, ApiError> {
     let begun = Instant::now();
     loop {
         if are_newest(&shared, &server.cluster()) {

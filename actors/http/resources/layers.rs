@@ -10,15 +10,14 @@ use mill_model::limits::IMAGE_LAYERS_MAX;
 use mill_model::{BaseLayer, ProjectName};
 
 use super::images::unstored;
-use crate::backend::Backend;
 use crate::http::router::{Answer, Call, Router};
 
-pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+pub(in crate::http) fn serve(router: &mut Router) {
     router.serve(layers::FIND, find).serve(layers::SIGNATURE, signature).serve(layers::PATCH, patch);
 }
 
-async fn find<B: Backend>(
-    Call { server, cluster, .. }: Call<B>,
+async fn find(
+    Call { server, cluster, .. }: Call,
     project: ProjectName,
     query: LayerQuery,
 ) -> Answer<FoundLayers> {
@@ -45,8 +44,8 @@ async fn find<B: Backend>(
     Ok(FoundLayers { node: server.node_name(), found, bases })
 }
 
-async fn signature<B: Backend>(
-    Call { server, caller, .. }: Call<B>,
+async fn signature(
+    Call { server, caller, .. }: Call,
     _: ProjectName,
     base: BaseLayer,
 ) -> Answer<LayerSignature> {
@@ -55,8 +54,8 @@ async fn signature<B: Backend>(
     Ok(LayerSignature { chunks: signature.map_err(|error| unstored(&server, &error))?.to_base64() })
 }
 
-async fn patch<B: Backend>(
-    Call { server, caller, .. }: Call<B>,
+async fn patch(
+    Call { server, caller, .. }: Call,
     project: ProjectName,
     request: PatchRequest,
 ) -> Answer<PatchState> {

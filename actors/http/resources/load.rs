@@ -7,15 +7,14 @@ use mill_api::{ApiError, Code};
 use mill_model::traffic::DURATIONS_MS;
 use mill_model::{ProjectName, Workload, WorkloadName};
 
-use crate::backend::Backend;
 use crate::http::router::{Answer, Call, Router};
 use crate::monitor::sum_load;
 
-pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+pub(in crate::http) fn serve(router: &mut Router) {
     router.serve(load::GET, get);
 }
 
-async fn get<B: Backend>(Call { server, caller, cluster, .. }: Call<B>, query: LoadQuery) -> Answer<Load> {
+async fn get(Call { server, caller, cluster, .. }: Call, query: LoadQuery) -> Answer<Load> {
     let scope = cluster.projects_in_scope(&caller.role);
     // A token's patterns may match no project yet.
     let is_empty = query.of.is_none() && scope.as_ref().is_some_and(BTreeSet::is_empty);

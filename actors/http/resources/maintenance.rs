@@ -8,19 +8,14 @@ use mill_fsm::Command;
 use mill_model::ProjectName;
 use mill_model::maintenance::{MESSAGE_BYTES_MAX, Maintenance, NETWORKS_MAX, PAGE_BYTES_MAX};
 
-use crate::backend::Backend;
 use crate::http::lookup;
 use crate::http::router::{Answer, Call, Router};
 
-pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+pub(in crate::http) fn serve(router: &mut Router) {
     router.serve(projects::BEGIN_MAINTENANCE, begin).serve(projects::END_MAINTENANCE, end);
 }
 
-async fn begin<B: Backend>(
-    call: Call<B>,
-    name: ProjectName,
-    maintenance: Maintenance,
-) -> Answer<EmptyAnswer> {
+async fn begin(call: Call, name: ProjectName, maintenance: Maintenance) -> Answer<EmptyAnswer> {
     let bytes = |text: &Option<String>| text.as_ref().map_or(0, String::len);
     for (what, amount, limit, unit) in [
         ("message", bytes(&maintenance.message), MESSAGE_BYTES_MAX, "bytes"),
@@ -39,12 +34,12 @@ async fn begin<B: Backend>(
     set(call, name, Some(Arc::new(maintenance))).await
 }
 
-async fn end<B: Backend>(call: Call<B>, name: ProjectName) -> Answer<EmptyAnswer> {
+async fn end(call: Call, name: ProjectName) -> Answer<EmptyAnswer> {
     set(call, name, None).await
 }
 
-async fn set<B: Backend>(
-    Call { server, caller, cluster, .. }: Call<B>,
+async fn set(
+    Call { server, caller, cluster, .. }: Call,
     name: ProjectName,
     maintenance: Option<Arc<Maintenance>>,
 ) -> Answer<EmptyAnswer> {

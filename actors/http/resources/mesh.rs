@@ -7,14 +7,13 @@ use mill_api::mesh::{self, Carrier, Mesh, MeshLink};
 use mill_drivers::mesh::{MeshBackend, PeerState};
 use mill_model::MeshPeer;
 
-use crate::backend::Backend;
 use crate::http::router::{Answer, Call, Router};
 
-pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+pub(in crate::http) fn serve(router: &mut Router) {
     router.serve(mesh::GET, look);
 }
 
-async fn look<B: Backend>(Call { server, cluster, .. }: Call<B>) -> Answer<Mesh> {
+async fn look(Call { server, cluster, .. }: Call) -> Answer<Mesh> {
     let node = server.node_name();
     let apart = server.view(&cluster).pairs_apart();
     let Some((told, peers)) = server.backend.mesh().await? else {

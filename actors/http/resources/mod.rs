@@ -47,9 +47,8 @@ mod volumes;
 
 use super::router::Router;
 use super::streams;
-use crate::backend::Backend;
 
-pub(super) fn router<B: Backend>() -> Router<B> {
+pub(super) fn router() -> Router {
     let resources = [
         actors::serve,
         backup_schedule::serve,
@@ -106,6 +105,6 @@ pub(super) fn router<B: Backend>() -> Router<B> {
         streams::progress::serve,
     ];
     let mut router = Router::new();
-    resources.into_iter().for_each(|serve: fn(&mut Router<B>)| serve(&mut router));
+    resources.into_iter().for_each(|serve: fn(&mut Router)| serve(&mut router));
     router
 }

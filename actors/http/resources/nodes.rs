@@ -11,13 +11,12 @@ use mill_fsm::level::ROTATED_KEYS;
 use mill_fsm::{Cluster, Command};
 use mill_model::{NodeId, NodeName};
 
-use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::lookup;
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
 
-pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+pub(in crate::http) fn serve(router: &mut Router) {
     router
         .serve(nodes::LIST, list)
         .serve(nodes::LABEL, label)
@@ -29,16 +28,12 @@ pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
         .serve(nodes::MEMBER, member);
 }
 
-async fn list<B: Backend>(Call { server, caller, cluster, .. }: Call<B>) -> Answer<Vec<Node>> {
+async fn list(Call { server, caller, cluster, .. }: Call) -> Answer<Vec<Node>> {
     let view = server.whole_view(&cluster, &caller).await;
     Ok(mill_views::nodes::nodes(&view))
 }
 
-async fn label<B: Backend>(
-    Call { server, caller, .. }: Call<B>,
-    name: NodeName,
-    request: LabelRequest,
-) -> Answer<Node> {
+async fn label(Call { server, caller, .. }: Call, name: NodeName, request: LabelRequest) -> Answer<Node> {
     if let Some(both) = request.unset.iter().find(|label| request.set.contains_key(*label)) {
         return Err(ApiError::new(Code::BadRequest, format!("conflicting changes to the label `{both}`"))
             .because("the request both sets and removes it")
@@ -63,25 +58,25 @@ async fn label<B: Backend>(
     Ok(now.unwrap_or(told))
 }
 
-async fn drain<B: Backend>(Call { server, caller, .. }: Call<B>, name: NodeName) -> Answer<Node> {
+async fn drain(Call { server, caller, .. }: Call, name: NodeName) -> Answer<Node> {
     set_draining(&server, &caller, &name, |node| Command::DrainNode { node, drains: true }).await
 }
 
-async fn drain_stateless<B: Backend>(Call { server, caller, .. }: Call<B>, name: NodeName) -> Answer<Node> {
+async fn drain_stateless(Call { server, caller, .. }: Call, name: NodeName) -> Answer<Node> {
     set_draining(&server, &caller, &name, Command::DrainStateless).await
 }
 
-async fn resume<B: Backend>(Call { server, caller, .. }: Call<B>, name: NodeName) -> Answer<Node> {
+async fn resume(Call { server, caller, .. }: Call, name: NodeName) -> Answer<Node> {
     set_draining(&server, &caller, &name, |node| Command::DrainNode { node, drains: false }).await
 }
 
-async fn reboot_forecast<B: Backend>(Call { server, .. }: Call<B>, name: NodeName) -> Answer<RebootForecast> {
+async fn reboot_forecast(Call { server, .. }: Call, name: NodeName) -> Answer<RebootForecast> {
     let cluster = server.cluster();
     Ok(mill_views::nodes::reboot_forecast(&server.view(&cluster), lookup::node(&cluster, &name)?))
 }
 
-async fn set_draining<B: Backend>(
-    server: &Server<B>,
+async fn set_draining(
+    server: &Server,
     caller: &Caller,
     name: &NodeName,
     command: fn(NodeId) -> Command,
@@ -95,8 +90,8 @@ async fn set_draining<B: Backend>(
     Ok(mill_views::nodes::node(&server.view(&cluster), lookup::node(&cluster, name)?))
 }
 
-async fn remove<B: Backend>(
-    Call { server, caller, .. }: Call<B>,
+async fn remove(
+    Call { server, caller, .. }: Call,
     name: NodeName,
     RemoveQuery { force }: RemoveQuery,
 ) -> Answer<RemovedNode> {
@@ -125,7 +120,7 @@ async fn remove<B: Backend>(
     Ok(told)
 }
 
-async fn member<B: Backend>(Call { server, .. }: Call<B>, number: NodeId) -> Answer<Member> {
+async fn member(Call { server, .. }: Call, number: NodeId) -> Answer<Member> {
     Ok(Member { number, removed: server.cluster().was_removed(number) })
 }
 

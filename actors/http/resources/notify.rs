@@ -6,7 +6,6 @@ use mill_api::secrets::Value;
 use mill_api::{ApiError, Code};
 use mill_drivers::error_chain;
 use mill_drivers::notify::{Destination, MailServer};
-use mill_drivers::seal::Seal as _;
 use mill_fsm::level::MONITORING;
 use mill_fsm::notify::{self as stored, Delivery, NotifyCommand};
 use mill_fsm::{Cluster, Rejected};
@@ -14,14 +13,13 @@ use mill_model::SecretBox;
 use mill_model::limits::PATH_BYTES_MAX;
 use mill_model::names::ReceiverName;
 
-use crate::backend::Backend;
 use crate::http::refusal::{not_proposed, rejected_write};
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
 use crate::monitor::{deliver, open_receiver};
 use crate::raft::ProposeError;
 
-pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+pub(in crate::http) fn serve(router: &mut Router) {
     router
         .serve(notify::LIST, list)
         .serve(notify::ADD, add)
@@ -29,14 +27,11 @@ pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
         .serve(notify::TEST, test);
 }
 
-async fn list<B: Backend>(Call { cluster, .. }: Call<B>) -> Answer<Vec<Receiver>> {
+async fn list(Call { cluster, .. }: Call) -> Answer<Vec<Receiver>> {
     Ok(cluster.receivers.iter().map(|(name, receiver)| show(name, receiver)).collect())
 }
 
-async fn add<B: Backend>(
-    Call { server, caller, cluster, .. }: Call<B>,
-    request: ReceiverRequest,
-) -> Answer<Receiver> {
+async fn add(Call { server, caller, cluster, .. }: Call, request: ReceiverRequest) -> Answer<Receiver> {
     if cluster.level < MONITORING {
         return Err(not_proposed(ProposeError::Level { needs: MONITORING, level: cluster.level }));
     }
@@ -47,7 +42,8 @@ async fn add<B: Backend>(
     let command = || {
         let sealed = server
             .backend
-            .seal()
+            .drivers()
+            .seal
             .seal(stored::Receiver::LABEL, &plain)
             .map_err(|it| failed(error_chain(&it)))?;
         let receiver = stored::Receiver {
@@ -62,20 +58,14 @@ async fn add<B: Backend>(
     Ok(show(&name, find(&now, &name)?))
 }
 
-async fn remove<B: Backend>(
-    Call { server, caller, cluster, .. }: Call<B>,
-    name: ReceiverName,
-) -> Answer<EmptyAnswer> {
+async fn remove(Call { server, caller, cluster, .. }: Call, name: ReceiverName) -> Answer<EmptyAnswer> {
     find(&cluster, &name)?;
     let command = NotifyCommand::RemoveReceiver(name.clone()).into();
     server.write(&caller, command, |cluster, _| !cluster.receivers.contains_key(&name)).await?;
     Ok(EmptyAnswer {})
 }
 
-async fn test<B: Backend>(
-    Call { server, caller, cluster, .. }: Call<B>,
-    name: ReceiverName,
-) -> Answer<Receiver> {
+async fn test(Call { server, caller, cluster, .. }: Call, name: ReceiverName) -> Answer<Receiver> {
     let receiver = find(&cluster, &name)?;
     let trouble = deliver(&server, receiver, None).await.err().map(|failure| failure.reason);
     if trouble != receiver.trouble {
@@ -119,11 +109,7 @@ fn read(ReceiverRequest { url, is_slack, smtp, .. }: &ReceiverRequest) -> Answer
 }
 
 /// Adding an address twice makes no second receiver.
-fn default_name<B: Backend>(
-    server: &Server<B>,
-    cluster: &Cluster,
-    destination: &Destination,
-) -> Answer<ReceiverName> {
+fn default_name(server: &Server, cluster: &Cluster, destination: &Destination) -> Answer<ReceiverName> {
     let same = cluster
         .receivers
         .iter()

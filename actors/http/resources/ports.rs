@@ -18,7 +18,6 @@ use mill_model::ports::Protocol;
 use mill_model::route::NodePort;
 use tokio::time::{sleep, timeout};
 
-use crate::backend::Backend;
 use crate::http::lookup;
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
@@ -32,14 +31,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Ports with the only addresses of their sockets.
 type WantedPorts = BTreeMap<NodePort, Vec<IpAddr>>;
 
-pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+pub(in crate::http) fn serve(router: &mut Router) {
     router.serve(routes::PROJECT_PORTS, list);
 }
 
-async fn list<B: Backend>(
-    Call { server, caller, cluster, .. }: Call<B>,
-    project: ProjectName,
-) -> Answer<Vec<PortStatus>> {
+async fn list(Call { server, caller, cluster, .. }: Call, project: ProjectName) -> Answer<Vec<PortStatus>> {
     // The node that asks selects the ports, because this one may not know the project yet.
     if caller.is_passed_on {
         return local(&server).await;
@@ -72,8 +68,8 @@ fn ports_of(cluster: &Cluster, project: &ProjectName) -> WantedPorts {
 }
 
 /// Waits until a node has tried to open all of these ports.
-async fn on_node<B: Backend>(
-    server: &Server<B>,
+async fn on_node(
+    server: &Server,
     node: &NodeFacts,
     project: &ProjectName,
     ports: &WantedPorts,
@@ -106,11 +102,7 @@ async fn on_node<B: Backend>(
     ports.iter().map(status).collect()
 }
 
-async fn ask<B: Backend>(
-    server: &Server<B>,
-    node: &NodeFacts,
-    project: &ProjectName,
-) -> Option<Vec<PortStatus>> {
+async fn ask(server: &Server, node: &NodeFacts, project: &ProjectName) -> Option<Vec<PortStatus>> {
     if node.name == server.node_name() {
         local(server).await.ok()
     } else {
@@ -118,7 +110,7 @@ async fn ask<B: Backend>(
     }
 }
 
-async fn local<B: Backend>(server: &Server<B>) -> Answer<Vec<PortStatus>> {
+async fn local(server: &Server) -> Answer<Vec<PortStatus>> {
     let rules = server.backend.input_rules().await;
     let status = |PortOutcome { port, failure, lacks_address, addresses }| {
         let (state, reason) = match failure {

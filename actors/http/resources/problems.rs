@@ -2,15 +2,14 @@
 
 use mill_api::status::{self, Problems};
 
-use crate::backend::Backend;
 use crate::http::router::{Answer, Call, Router};
 use crate::monitor::problems;
 
-pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+pub(in crate::http) fn serve(router: &mut Router) {
     router.serve(status::PROBLEMS, list);
 }
 
-async fn list<B: Backend>(Call { server, caller, cluster, .. }: Call<B>) -> Answer<Problems> {
+async fn list(Call { server, caller, cluster, .. }: Call) -> Answer<Problems> {
     let cluster = server.with_losses(cluster);
     if caller.is_passed_on {
         return Ok(Problems { problems: problems::of_node(&server, &cluster).await, ..Problems::default() });

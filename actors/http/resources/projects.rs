@@ -6,11 +6,10 @@ use mill_model::ProjectName;
 use mill_model::compose::DeployedProject;
 
 use super::backups;
-use crate::backend::Backend;
 use crate::http::lookup;
 use crate::http::router::{Answer, Call, Router};
 
-pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+pub(in crate::http) fn serve(router: &mut Router) {
     router
         .serve(projects::LIST, list)
         .serve(projects::HISTORY, history)
@@ -19,10 +18,7 @@ pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
         .serve(projects::PURGE, purge);
 }
 
-async fn state<B: Backend>(
-    Call { server, cluster, .. }: Call<B>,
-    name: ProjectName,
-) -> Answer<DeployedProject> {
+async fn state(Call { server, cluster, .. }: Call, name: ProjectName) -> Answer<DeployedProject> {
     Ok(DeployedProject {
         // A port of a project that the caller can't see is taken too.
         taken_ports: mill_views::project_state::taken_ports(&server.cluster()),
@@ -30,20 +26,20 @@ async fn state<B: Backend>(
     })
 }
 
-async fn list<B: Backend>(Call { cluster, .. }: Call<B>) -> Answer<Vec<Project>> {
+async fn list(Call { cluster, .. }: Call) -> Answer<Vec<Project>> {
     Ok(mill_views::projects::projects(&cluster))
 }
 
-async fn history<B: Backend>(Call { cluster, .. }: Call<B>, name: ProjectName) -> Answer<Vec<HistoryEntry>> {
+async fn history(Call { cluster, .. }: Call, name: ProjectName) -> Answer<Vec<HistoryEntry>> {
     let project = lookup::project(&cluster, &name)?;
     Ok(mill_views::projects::history(&cluster, project))
 }
 
-async fn latest<B: Backend>(Call { cluster, .. }: Call<B>) -> Answer<Vec<ProjectDeploy>> {
+async fn latest(Call { cluster, .. }: Call) -> Answer<Vec<ProjectDeploy>> {
     Ok(mill_views::projects::latest(&cluster))
 }
 
-async fn purge<B: Backend>(call: Call<B>, project: ProjectName) -> Answer<Purge> {
+async fn purge(call: Call, project: ProjectName) -> Answer<Purge> {
     let Call { server, caller, cluster, .. } = &call;
     // A backup may be useless without the key that encrypts its rows. No one returns to a preview.
     let is_preview = cluster.is_preview(&project);

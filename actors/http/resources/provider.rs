@@ -7,9 +7,8 @@ use mill_api::provider::{self, Provider, ProviderNode, ProviderRequest};
 use mill_api::volumes::{self, ReleaseRequest, Volume};
 use mill_api::{ApiError, Code};
 use mill_control::leader::disks::{is_away, match_servers, next_node};
-use mill_drivers::cloud::{Account, Cloud as _, CloudError, is_safe_endpoint};
+use mill_drivers::cloud::{Account, CloudError, is_safe_endpoint};
 use mill_drivers::error_chain;
-use mill_drivers::seal::Seal as _;
 use mill_fsm::cloud::{self as stored, CloudCommand, DiskStep};
 use mill_fsm::level::REMOTE_VOLUMES;
 use mill_fsm::{Cluster, Command, DataRefusal};
@@ -20,14 +19,13 @@ use tokio::time::timeout;
 use super::transfers::refused;
 use super::volumes::describe;
 use crate::account::account;
-use crate::backend::Backend;
 use crate::http::lookup;
 use crate::http::refusal::not_proposed;
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
 use crate::raft::ProposeError;
 
-pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+pub(in crate::http) fn serve(router: &mut Router) {
     router
         .serve(provider::GET, get)
         .serve(provider::SET, set)
@@ -35,18 +33,19 @@ pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
         .serve(volumes::RELEASE, release);
 }
 
-async fn get<B: Backend>(Call { server, cluster, .. }: Call<B>) -> Answer<Provider> {
+async fn get(Call { server, cluster, .. }: Call) -> Answer<Provider> {
     show(&server, &cluster).await
 }
 
-async fn show<B: Backend>(server: &Server<B>, cluster: &Cluster) -> Answer<Provider> {
+async fn show(server: &Server, cluster: &Cluster) -> Answer<Provider> {
     let known = cluster
         .provider
         .as_ref()
         .ok_or_else(|| ApiError { code: Code::NotFound, ..refused(&DataRefusal::NoProvider) })?;
     let list = async {
-        let account = account(cluster, server.backend.seal()).map_err(|error| error_chain(&error))?;
-        in_time(server, server.backend.cloud().volumes(&account, None))
+        let account =
+            account(cluster, &*server.backend.drivers().seal).map_err(|error| error_chain(&error))?;
+        in_time(server, server.backend.drivers().cloud.volumes(&account, None))
             .await
             .map_err(|error| error_chain(&error))
     };
@@ -67,29 +66,28 @@ async fn show<B: Backend>(server: &Server<B>, cluster: &Cluster) -> Answer<Provi
     })
 }
 
-async fn set<B: Backend>(
-    Call { server, caller, cluster, .. }: Call<B>,
-    request: ProviderRequest,
-) -> Answer<Provider> {
+async fn set(Call { server, caller, cluster, .. }: Call, request: ProviderRequest) -> Answer<Provider> {
     if cluster.level < REMOTE_VOLUMES {
         return Err(not_proposed(ProposeError::Level { needs: REMOTE_VOLUMES, level: cluster.level }));
     }
     let account = read(request)?;
-    let listed = in_time(&server, server.backend.cloud().servers(&account)).await.map_err(|error| {
-        let hint = match error.is_about_token() {
-            true => "the token must be allowed to read servers, and to read and change volumes",
-            false => "every primary node must reach the provider's API",
-        };
-        ApiError::new(Code::Conflict, format!("the servers at {} can't be listed", account.provider))
-            .because(error_chain(&error))
-            .hint(hint)
-    })?;
+    let listed =
+        in_time(&server, server.backend.drivers().cloud.servers(&account)).await.map_err(|error| {
+            let hint = match error.is_about_token() {
+                true => "the token must be allowed to read servers, and to read and change volumes",
+                false => "every primary node must reach the provider's API",
+            };
+            ApiError::new(Code::Conflict, format!("the servers at {} can't be listed", account.provider))
+                .because(error_chain(&error))
+                .hint(hint)
+        })?;
     let (token, before) =
         (SecretBox::new(account.token.expose().clone().into_bytes()), cluster.provider.as_ref());
     let command = || {
-        let sealed = server.backend.seal().seal(stored::Provider::LABEL, &token).map_err(|error| {
-            ApiError::new(Code::Crashed, "the token can't be encrypted").because(error_chain(&error))
-        })?;
+        let sealed =
+            server.backend.drivers().seal.seal(stored::Provider::LABEL, &token).map_err(|error| {
+                ApiError::new(Code::Crashed, "the token can't be encrypted").because(error_chain(&error))
+            })?;
         let (name, endpoint, servers) =
             (account.provider, account.endpoint.clone(), match_servers(&cluster, &listed));
         let provider =
@@ -124,15 +122,15 @@ fn read(ProviderRequest { name, token, endpoint }: ProviderRequest) -> Answer<Ac
     })
 }
 
-async fn in_time<B: Backend, T>(
-    server: &Server<B>,
+async fn in_time<T>(
+    server: &Server,
     work: impl Future<Output = Result<T, CloudError>>,
 ) -> Result<T, CloudError> {
     let limit = server.timings.store_question_deadline;
     timeout(limit, work).await.unwrap_or(Err(CloudError::ActionPending { seconds: limit.as_secs() }))
 }
 
-async fn remove<B: Backend>(Call { server, caller, .. }: Call<B>) -> Answer<EmptyAnswer> {
+async fn remove(Call { server, caller, .. }: Call) -> Answer<EmptyAnswer> {
     let command = CloudCommand::SetProvider(None).into();
     server
         .write(&caller.answering(&EmptyAnswer {}), command, |cluster, _| cluster.provider.is_none())
@@ -140,11 +138,7 @@ async fn remove<B: Backend>(Call { server, caller, .. }: Call<B>) -> Answer<Empt
     Ok(EmptyAnswer {})
 }
 
-async fn release<B: Backend>(
-    Call { server, caller, .. }: Call<B>,
-    id: VolumeId,
-    request: ReleaseRequest,
-) -> Answer<Volume> {
+async fn release(Call { server, caller, .. }: Call, id: VolumeId, request: ReleaseRequest) -> Answer<Volume> {
     let cluster = server.cluster();
     let told = describe(&server.view(&cluster), &id)?;
     let Some(command) = release_command(&server, &cluster, &id, &request)? else { return Ok(told) };
@@ -155,8 +149,8 @@ async fn release<B: Backend>(
 }
 
 /// `None` if the volume is where it should be, or on its way there.
-fn release_command<B: Backend>(
-    server: &Server<B>,
+fn release_command(
+    server: &Server,
     cluster: &Cluster,
     id: &VolumeId,
     request: &ReleaseRequest,

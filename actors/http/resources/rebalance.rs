@@ -10,43 +10,40 @@ use mill_model::limits::MOVES_SHOWN_MAX;
 use mill_model::{AllocId, NodeId, NodeName};
 use tokio::task::JoinError;
 
-use crate::backend::Backend;
 use crate::http::caches::KnownMoves;
 use crate::http::caller::Caller;
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
 
-pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+pub(in crate::http) fn serve(router: &mut Router) {
     router.serve(rebalance::GET, show).serve(rebalance::BEGIN, begin).serve(rebalance::STOP, stop);
 }
 
-async fn show<B: Backend>(Call { server, caller, .. }: Call<B>) -> Answer<Rebalance> {
+async fn show(Call { server, caller, .. }: Call) -> Answer<Rebalance> {
     answer(&server, &caller).await
 }
 
-async fn begin<B: Backend>(Call { server, caller, .. }: Call<B>) -> Answer<Rebalance> {
+async fn begin(Call { server, caller, .. }: Call) -> Answer<Rebalance> {
     change(&server, &caller, Command::BeginRebalance { after_return: false }).await
 }
 
-async fn stop<B: Backend>(Call { server, caller, .. }: Call<B>) -> Answer<Rebalance> {
+async fn stop(Call { server, caller, .. }: Call) -> Answer<Rebalance> {
     change(&server, &caller, Command::EndRebalance(RebalanceEnd::Stopped)).await
 }
 
-async fn change<B: Backend>(server: &Server<B>, caller: &Caller, command: Command) -> Answer<Rebalance> {
+async fn change(server: &Server, caller: &Caller, command: Command) -> Answer<Rebalance> {
     server.propose(caller, command).await?;
     answer(server, caller).await
 }
 
-async fn answer<B: Backend>(server: &Server<B>, caller: &Caller) -> Answer<Rebalance> {
+async fn answer(server: &Server, caller: &Caller) -> Answer<Rebalance> {
     let (cluster, next) = current_moves(server).await?;
     let visible = next.iter().filter(|next| caller.role.sees(&next.service.project)).cloned().collect();
     Ok(view(&cluster.visible_to(&caller.role), visible))
 }
 
 /// Returns the present state with its moves.
-async fn current_moves<B: Backend>(
-    server: &Server<B>,
-) -> Result<(Arc<Cluster>, Arc<[ReplicaMove]>), ApiError> {
+async fn current_moves(server: &Server) -> Result<(Arc<Cluster>, Arc<[ReplicaMove]>), ApiError> {
     let mut known = server.caches.moves.lock().await;
     let (cluster, down) = (server.cluster(), server.down());
     let is_same = |known: &&KnownMoves| {

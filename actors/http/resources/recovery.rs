@@ -8,14 +8,13 @@ use tokio::time::timeout;
 
 use super::daemon::{is_free, to_its_end};
 use super::join::{are_newest, newest_keys};
-use crate::backend::Backend;
 use crate::backups::store::state_backup;
 use crate::http::refusal::{key_replaced, unanswered};
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
 use crate::raft::{self, LogEnd};
 
-pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+pub(in crate::http) fn serve(router: &mut Router) {
     router
         .serve(recovery::QUORUM, quorum)
         .serve(recovery::RECOVER, recover)
@@ -23,12 +22,12 @@ pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
         .serve(recovery::RESTORE, restore);
 }
 
-async fn quorum<B: Backend>(Call { server, .. }: Call<B>) -> Answer<Quorum> {
+async fn quorum(Call { server, .. }: Call) -> Answer<Quorum> {
     Ok(server.quorum())
 }
 
 /// Makes this node the only voter. The work continues if the client hangs up.
-async fn recover<B: Backend>(Call { server, .. }: Call<B>) -> Answer<Recovery> {
+async fn recover(Call { server, .. }: Call) -> Answer<Recovery> {
     let quorum = server.quorum();
     if let Some(leader) = quorum.leader {
         return Err(ApiError::new(Code::Conflict, "the cluster needs no recovery")
@@ -56,7 +55,7 @@ async fn recover<B: Backend>(Call { server, .. }: Call<B>) -> Answer<Recovery> {
 }
 
 /// All that the cluster knows. Only root on a node gets it, who could read the same from the node's disk.
-async fn backup<B: Backend>(Call { server, caller, .. }: Call<B>) -> Answer<Backup> {
+async fn backup(Call { server, caller, .. }: Call) -> Answer<Backup> {
     if !server.cluster().is_bootstrapped() {
         return Err(ApiError::new(Code::Conflict, "there is nothing to back up")
             .because("this node belongs to no cluster, or has no state of it yet")
@@ -83,7 +82,7 @@ async fn backup<B: Backend>(Call { server, caller, .. }: Call<B>) -> Answer<Back
     })
 }
 
-async fn restore<B: Backend>(Call { server, .. }: Call<B>, request: RestoreRequest) -> Answer<Restoration> {
+async fn restore(Call { server, .. }: Call, request: RestoreRequest) -> Answer<Restoration> {
     is_free(&server)?;
     let backend = server.backend.clone();
     to_its_end(async move { backend.restore(request).await }).await
@@ -95,7 +94,7 @@ fn not_taken(quorum: &Quorum) -> ApiError {
         .hint("see `mill doctor` and the daemon's log for details; it is safe to try again")
 }
 
-impl<B: Backend> Server<B> {
+impl Server {
     pub(super) fn quorum(&self) -> Quorum {
         let (cluster, down) = (self.published.known.borrow().clone(), self.down());
         let view = self.view(&cluster);

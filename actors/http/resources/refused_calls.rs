@@ -8,16 +8,11 @@ use mill_fsm::Cluster;
 use mill_model::isolation::Callers;
 use mill_model::{Timestamp, Workload};
 
-use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::server::Server;
 
 /// The refused calls to and of a workload that would be refused still, at all nodes that answer. If another node asks, at this one.
-pub(super) async fn of<B: Backend>(
-    server: &Server<B>,
-    caller: &Caller,
-    workload: &Workload,
-) -> Vec<RefusedCalls> {
+pub(super) async fn of(server: &Server, caller: &Caller, workload: &Workload) -> Vec<RefusedCalls> {
     let cluster = server.cluster();
     let closed = closed_services(&cluster);
     if closed.is_empty() {

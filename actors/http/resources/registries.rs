@@ -4,17 +4,15 @@
 use mill_api::endpoint::EmptyAnswer;
 use mill_api::registries::{self, RegistryInfo, SetRegistry};
 use mill_api::{ApiError, Code};
-use mill_drivers::seal::Seal as _;
 use mill_fsm::{Command, RegistryLogin};
 use mill_model::image::password_life;
 use mill_model::limits::{NAME_LENGTH_MAX, REGISTRY_PASSWORD_BYTES_MAX};
 use mill_model::{RegistryHost, SecretBox};
 
-use crate::backend::Backend;
 use crate::http::router::{Answer, Call, Router};
 use crate::logins;
 
-pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+pub(in crate::http) fn serve(router: &mut Router) {
     router.serve(registries::LIST, list).serve(registries::SET, set).serve(registries::DELETE, forget);
 }
 
@@ -29,12 +27,12 @@ pub(super) fn info(host: &RegistryHost, login: &RegistryLogin) -> RegistryInfo {
     }
 }
 
-async fn list<B: Backend>(Call { server, .. }: Call<B>) -> Answer<Vec<RegistryInfo>> {
+async fn list(Call { server, .. }: Call) -> Answer<Vec<RegistryInfo>> {
     Ok(server.cluster().registries.iter().map(|(host, login)| info(host, login)).collect())
 }
 
-async fn set<B: Backend>(
-    Call { server, caller, .. }: Call<B>,
+async fn set(
+    Call { server, caller, .. }: Call,
     SetRegistry { host, user, password }: SetRegistry,
 ) -> Answer<RegistryInfo> {
     let password = SecretBox::new(password.into_bytes());
@@ -46,7 +44,7 @@ async fn set<B: Backend>(
     let caller = caller.answering(&told);
     let mut sealed = vec![];
     let command = || {
-        sealed = server.backend.seal().seal(&logins::label(&host), &password).map_err(|error| {
+        sealed = server.backend.drivers().seal.seal(&logins::label(&host), &password).map_err(|error| {
             ApiError::new(Code::Unavailable, "the password can't be encrypted")
                 .because(error.to_string())
                 .hint("check that `keys/cluster.key` in the node's data directory wasn't modified")
@@ -87,7 +85,7 @@ fn check(user: &str, password: &[u8]) -> Result<(), ApiError> {
     }
 }
 
-async fn forget<B: Backend>(Call { server, caller, .. }: Call<B>, host: RegistryHost) -> Answer<EmptyAnswer> {
+async fn forget(Call { server, caller, .. }: Call, host: RegistryHost) -> Answer<EmptyAnswer> {
     let command = Command::DeleteRegistry { host: host.clone() };
     let caller = caller.answering(&EmptyAnswer {});
     server.write(&caller, command, |cluster, _| !cluster.registries.contains_key(&host)).await?;

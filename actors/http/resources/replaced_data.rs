@@ -11,7 +11,7 @@ use mill_api::transfers::{
 use mill_api::{ApiError, Code};
 use mill_control::leader::transfers::new_transfer;
 use mill_drivers::error_chain;
-use mill_drivers::volumes::{ReplacedCopies as _, ReplacedCopy, VolumeError};
+use mill_drivers::volumes::{ReplacedCopy, VolumeError};
 use mill_fsm::transfer::{TransferKind, TransferStep};
 use mill_fsm::{Cluster, Command, DataCommand, Rejected};
 use mill_model::limits::VOLUME_REASON_CHARS_MAX;
@@ -20,7 +20,6 @@ use mill_model::{Bytes, NodeId, VolumeId};
 use mill_volume::new_copy;
 use tokio::time::timeout;
 
-use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::lookup;
 use crate::http::refusal::rejected_write;
@@ -30,7 +29,7 @@ use crate::http::server::Server;
 /// Longest wait for a node that may have a standby copy or older data. It only has to read a directory.
 const OTHER_NODE_DEADLINE: Duration = Duration::from_secs(3);
 
-pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+pub(in crate::http) fn serve(router: &mut Router) {
     router
         .serve(ALL_REPLACED, list_all)
         .serve(REPLACED, list)
@@ -39,7 +38,7 @@ pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
 }
 
 /// Lists the data of all projects on the nodes that answer.
-pub(super) async fn all<B: Backend>(server: &Server<B>, caller: &Caller) -> Answer<Vec<ReplacedData>> {
+pub(super) async fn all(server: &Server, caller: &Caller) -> Answer<Vec<ReplacedData>> {
     let mut all: Vec<ReplacedData> =
         unexpired(server).await?.iter().map(|copy| describe(server, copy)).collect();
     let ask = async |node| {
@@ -53,17 +52,17 @@ pub(super) async fn all<B: Backend>(server: &Server<B>, caller: &Caller) -> Answ
     Ok(all)
 }
 
-async fn list_all<B: Backend>(Call { server, caller, .. }: Call<B>) -> Answer<Vec<ReplacedData>> {
+async fn list_all(Call { server, caller, .. }: Call) -> Answer<Vec<ReplacedData>> {
     let mut all = all(&server, &caller).await?;
     all.retain(|data| data.volume.as_ref().is_some_and(|id| caller.role.sees(&id.project)));
     Ok(all)
 }
 
-async fn list<B: Backend>(call: Call<B>, id: VolumeId) -> Answer<Vec<ReplacedData>> {
+async fn list(call: Call, id: VolumeId) -> Answer<Vec<ReplacedData>> {
     Ok(locate(&call, &id).await?.into_iter().map(|(_, data)| data).collect())
 }
 
-async fn delete<B: Backend>(call: Call<B>, id: VolumeId) -> Answer<Vec<ReplacedData>> {
+async fn delete(call: Call, id: VolumeId) -> Answer<Vec<ReplacedData>> {
     let Call { server, caller, cluster, .. } = &call;
     let here = own_node(server)?;
     let found = locate(&call, &id).await?;
@@ -71,7 +70,8 @@ async fn delete<B: Backend>(call: Call<B>, id: VolumeId) -> Answer<Vec<ReplacedD
     for copy in &copies(server, &id).await? {
         server
             .backend
-            .volumes()
+            .drivers()
+            .volumes
             .remove_replaced(copy)
             .await
             .map_err(|error| failed(&id, "deleted", &error))?;
@@ -91,7 +91,7 @@ async fn delete<B: Backend>(call: Call<B>, id: VolumeId) -> Answer<Vec<ReplacedD
     Ok(found.into_iter().map(|(_, data)| data).collect())
 }
 
-async fn revert<B: Backend>(call: Call<B>, id: VolumeId, request: RevertRequest) -> Answer<Transfer> {
+async fn revert(call: Call, id: VolumeId, request: RevertRequest) -> Answer<Transfer> {
     let Call { server, caller, .. } = &call;
     let unknown = || {
         ApiError::new(Code::NotFound, format!("`{id}` has no replaced data with the id {}", request.to))
@@ -123,7 +123,7 @@ async fn revert<B: Backend>(call: Call<B>, id: VolumeId, request: RevertRequest)
     let (cluster, _) =
         server.write(caller, begin, |cluster, _| cluster.transfers.contains_key(&transfer.id)).await?;
     let stage = |source| {
-        server.backend.volumes().stage_replaced(source, new_copy(&cluster, &transfer, &source.volume))
+        server.backend.drivers().volumes.stage_replaced(source, new_copy(&cluster, &transfer, &source.volume))
     };
     let staged = try_join_all(sources.iter().map(stage)).await.map(drop);
     let step = match &staged {
@@ -137,8 +137,8 @@ async fn revert<B: Backend>(call: Call<B>, id: VolumeId, request: RevertRequest)
 
 /// Adds the copies of the volumes that were restored together with this one. Deleted volumes return one by one, although a purge
 /// gives them the same time: otherwise the revert of the second would undo that of the first.
-async fn with_companions<B: Backend>(
-    server: &Server<B>,
+async fn with_companions(
+    server: &Server,
     cluster: &Cluster,
     source: ReplacedCopy,
 ) -> Answer<Vec<ReplacedCopy>> {
@@ -155,7 +155,7 @@ async fn with_companions<B: Backend>(
 }
 
 /// Fails if the volume is on another node than its former data.
-fn require_volume_here<B: Backend>(server: &Server<B>, id: &VolumeId, here: NodeId) -> Answer<()> {
+fn require_volume_here(server: &Server, id: &VolumeId, here: NodeId) -> Answer<()> {
     let cluster = server.cluster();
     let elsewhere =
         cluster.volumes.get(id).filter(|it| it.node != here && cluster.nodes.contains_key(&it.node));
@@ -173,7 +173,7 @@ fn require_volume_here<B: Backend>(server: &Server<B>, id: &VolumeId, here: Node
 
 /// Finds a volume's former data on all nodes. The nodes that have or had the volume must answer, or a revert could take older data
 /// for the newest.
-async fn locate<B: Backend>(call: &Call<B>, id: &VolumeId) -> Answer<Vec<(NodeId, ReplacedData)>> {
+async fn locate(call: &Call, id: &VolumeId) -> Answer<Vec<(NodeId, ReplacedData)>> {
     let Call { server, caller, cluster, .. } = call;
     let homes = [cluster.volumes.get(id).map(|it| it.node), cluster.deletions.get(id).map(|it| it.node)];
     let no_such_volume = || rejected_write(&Rejected::NoSuchVolume(id.clone()));
@@ -207,7 +207,7 @@ async fn locate<B: Backend>(call: &Call<B>, id: &VolumeId) -> Answer<Vec<(NodeId
 }
 
 /// Returns the nodes to ask: none if the request comes from one of them.
-fn other_nodes<B: Backend>(server: &Server<B>, caller: &Caller) -> Vec<NodeId> {
+fn other_nodes(server: &Server, caller: &Caller) -> Vec<NodeId> {
     if caller.is_passed_on {
         return vec![];
     }
@@ -217,12 +217,12 @@ fn other_nodes<B: Backend>(server: &Server<B>, caller: &Caller) -> Vec<NodeId> {
     others.map(|node| node.facts.id).collect()
 }
 
-fn own_node<B: Backend>(server: &Server<B>) -> Answer<NodeId> {
+fn own_node(server: &Server) -> Answer<NodeId> {
     Ok(lookup::node(&server.cluster(), &server.node_name())?.facts.id)
 }
 
 /// Returns this node's copies of a volume. Waits for that of a transfer or a deletion that is just ending.
-async fn copies<B: Backend>(server: &Server<B>, id: &VolumeId) -> Answer<Vec<ReplacedCopy>> {
+async fn copies(server: &Server, id: &VolumeId) -> Answer<Vec<ReplacedCopy>> {
     let here = own_node(server)?;
     let is_being_deleted = |cluster: &Cluster| {
         cluster.volumes.get(id).is_some_and(|it| it.is_deleted && it.node == here && it.disk.is_none())
@@ -244,8 +244,8 @@ async fn copies<B: Backend>(server: &Server<B>, id: &VolumeId) -> Answer<Vec<Rep
     Ok(copies)
 }
 
-async fn unexpired<B: Backend>(server: &Server<B>) -> Answer<Vec<ReplacedCopy>> {
-    let mut copies = server.backend.volumes().replaced().await.map_err(|error| {
+async fn unexpired(server: &Server) -> Answer<Vec<ReplacedCopy>> {
+    let mut copies = server.backend.drivers().volumes.replaced().await.map_err(|error| {
         ApiError::new(Code::Conflict, format!("{} can't list its replaced data", server.node_name()))
             .because(error_chain(&error))
             .hint("try again; `mill doctor` on that node checks its disk")
@@ -254,7 +254,7 @@ async fn unexpired<B: Backend>(server: &Server<B>) -> Answer<Vec<ReplacedCopy>> 
     Ok(copies)
 }
 
-fn describe<B: Backend>(server: &Server<B>, copy: &ReplacedCopy) -> ReplacedData {
+fn describe(server: &Server, copy: &ReplacedCopy) -> ReplacedData {
     ReplacedData {
         id: copy.replaced_at.0,
         replaced_at: copy.replaced_at,

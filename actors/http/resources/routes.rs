@@ -12,7 +12,6 @@ use mill_model::route::{ANY_HOST, PublishedPort, wildcard_above};
 use mill_model::{ProjectSpec, ServiceSpec, basic_auth};
 use mill_views::count;
 
-use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::refusal::not_proposed;
 use crate::http::router::{Answer, Call, Router};
@@ -21,11 +20,11 @@ use crate::raft::ProposeError;
 
 const DEPLOY_UNSCOPED: &str = "have it deployed once with a token for all projects: later deploys keep it";
 
-pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+pub(in crate::http) fn serve(router: &mut Router) {
     router.serve(routes::LIST, list).serve(routes::PORTS, ports);
 }
 
-async fn list<B: Backend>(Call { server, caller, cluster, .. }: Call<B>) -> Answer<Vec<HostRoute>> {
+async fn list(Call { server, caller, cluster, .. }: Call) -> Answer<Vec<HostRoute>> {
     let table = ingress::table(&cluster, &server.healthy_rotation());
     let mut traffic =
         if table.hosts.is_empty() { BTreeMap::new() } else { traffic(&server, &cluster, &caller).await };
@@ -54,11 +53,7 @@ async fn list<B: Backend>(Call { server, caller, cluster, .. }: Call<B>) -> Answ
 }
 
 /// The requests of each route at all nodes that answer. If another node asks, at this one.
-async fn traffic<B: Backend>(
-    server: &Server<B>,
-    cluster: &Cluster,
-    caller: &Caller,
-) -> BTreeMap<String, RouteTraffic> {
+async fn traffic(server: &Server, cluster: &Cluster, caller: &Caller) -> BTreeMap<String, RouteTraffic> {
     let others = server.ask_others(cluster, caller, |api, _| async move { api.routes().await });
     // A plane that is away has answered nothing.
     let (others, own) = tokio::join!(others, server.backend.traffic());
@@ -92,7 +87,7 @@ fn certificate(cluster: &Cluster, host: &str) -> HostCertificate {
     }
 }
 
-async fn ports<B: Backend>(Call { server, cluster, .. }: Call<B>) -> Answer<Vec<ServedPort>> {
+async fn ports(Call { server, cluster, .. }: Call) -> Answer<Vec<ServedPort>> {
     let table = ingress::table(&cluster, &server.healthy_rotation());
     // The table has each port of a range on its own.
     let mut written: Vec<_> = cluster
@@ -113,7 +108,7 @@ pub(super) fn check(
     cluster: &Cluster,
     caller: &Caller,
     target: &ProjectSpec,
-    seal: &impl Seal,
+    seal: &dyn Seal,
 ) -> Result<(), ApiError> {
     if caller.role.only().is_some() {
         check_new_ports(cluster, target)?;

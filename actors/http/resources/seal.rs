@@ -3,27 +3,23 @@
 use mill_api::seal::{self, SealStatus, Shares, SplitRequest, UnsealRequest};
 use mill_api::{ApiError, Code};
 use mill_drivers::error_chain;
-use mill_drivers::seal::{RootKeyStore, Seal as _, UnsealError};
+use mill_drivers::seal::{RootKeyStore, UnsealError};
 use mill_fsm::{Author, Command};
 use tracing::warn;
 
-use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
 
-pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+pub(in crate::http) fn serve(router: &mut Router) {
     router.serve(seal::GET, get).serve(seal::UNSEAL, unseal).serve(seal::SPLIT, split);
 }
 
-async fn get<B: Backend>(Call { server, .. }: Call<B>) -> Answer<SealStatus> {
+async fn get(Call { server, .. }: Call) -> Answer<SealStatus> {
     Ok(status(&server))
 }
 
-async fn unseal<B: Backend>(
-    Call { server, caller, .. }: Call<B>,
-    request: UnsealRequest,
-) -> Answer<SealStatus> {
+async fn unseal(Call { server, caller, .. }: Call, request: UnsealRequest) -> Answer<SealStatus> {
     let text = str::from_utf8(request.share.bytes().expose()).unwrap_or_default();
     root(&server)?.add_share(text).map_err(|error| {
         let (code, hint) = match error {
@@ -46,7 +42,7 @@ async fn unseal<B: Backend>(
     Ok(status(&server))
 }
 
-async fn split<B: Backend>(Call { server, caller, .. }: Call<B>, request: SplitRequest) -> Answer<Shares> {
+async fn split(Call { server, caller, .. }: Call, request: SplitRequest) -> Answer<Shares> {
     let shares = root(&server)?.split(request.scheme).map_err(|error| {
         ApiError::new(Code::Conflict, "the root key can't be split")
             .because(error.to_string())
@@ -57,7 +53,7 @@ async fn split<B: Backend>(Call { server, caller, .. }: Call<B>, request: SplitR
 }
 
 /// Records the request. A cluster that has just booted may have no leader, and must be unsealed all the same.
-async fn audit<B: Backend>(server: &Server<B>, caller: Caller) {
+async fn audit(server: &Server, caller: Caller) {
     // The state can't answer a repeated request.
     let caller = Caller { once: None, ..caller };
     if server.propose(&caller, Command::AuditOnly).await.is_err() {
@@ -66,8 +62,8 @@ async fn audit<B: Backend>(server: &Server<B>, caller: Caller) {
     }
 }
 
-fn status<B: Backend>(server: &Server<B>) -> SealStatus {
-    let seal = server.backend.seal();
+fn status(server: &Server) -> SealStatus {
+    let seal = &*server.backend.drivers().seal;
     let progress = seal.root().map(|root| root.progress()).unwrap_or_default();
     SealStatus {
         node: server.node_name(),
@@ -77,8 +73,8 @@ fn status<B: Backend>(server: &Server<B>) -> SealStatus {
     }
 }
 
-fn root<B: Backend>(server: &Server<B>) -> Answer<RootKeyStore> {
-    server.backend.seal().root().ok_or_else(|| {
+fn root(server: &Server) -> Answer<RootKeyStore> {
+    server.backend.drivers().seal.root().ok_or_else(|| {
         ApiError::new(Code::Conflict, "the cluster has no root key")
             .because("it was made without `--seal`")
             .hint("no action is needed: its nodes decrypt secrets automatically")

@@ -20,14 +20,13 @@ use mill_secrets::{SecretIndex, ValueError};
 use mill_views::deploys::by;
 
 use super::deploys::apply::{DeployIntent, begin};
-use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::refusal::not_proposed;
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
 use crate::raft::ProposeError;
 
-pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+pub(in crate::http) fn serve(router: &mut Router) {
     router
         .serve(secrets::LIST, list)
         .serve(secrets::SET, set)
@@ -49,7 +48,7 @@ pub(super) fn shelf(cluster: &Cluster) -> SecretIndex {
 
 /// Bytes of the secrets that a project's containers are made with. One that can't be opened now is left out: whether a
 /// container can start with it shows when it starts.
-pub(super) fn sizes(cluster: &Cluster, spec: &ProjectSpec, seal: &impl Seal) -> BTreeMap<String, usize> {
+pub(super) fn sizes(cluster: &Cluster, spec: &ProjectSpec, seal: &dyn Seal) -> BTreeMap<String, usize> {
     let index = shelf(cluster);
     let of_services = spec.services.iter().flat_map(mill_secrets::names_of_service);
     let names: BTreeSet<SecretName> =
@@ -62,13 +61,13 @@ pub(super) fn sizes(cluster: &Cluster, spec: &ProjectSpec, seal: &impl Seal) -> 
     names.iter().filter_map(size).collect()
 }
 
-async fn list<B: Backend>(Call { cluster, .. }: Call<B>) -> Answer<Vec<Secret>> {
+async fn list(Call { cluster, .. }: Call) -> Answer<Vec<Secret>> {
     let uses = uses(&cluster);
     Ok(cluster.secrets().filter_map(|(id, _)| describe(&cluster, id, &uses)).collect())
 }
 
-async fn set<B: Backend>(
-    Call { server, caller, .. }: Call<B>,
+async fn set(
+    Call { server, caller, .. }: Call,
     id: SecretId,
     SetRequest { value, if_version }: SetRequest,
 ) -> Answer<SecretSet> {
@@ -82,15 +81,15 @@ async fn set<B: Backend>(
 }
 
 /// Gives a secret a new version. Returns that, and a state that shows it.
-pub(super) async fn store<B: Backend>(
-    server: &Server<B>,
+pub(super) async fn store(
+    server: &Server,
     caller: &Caller,
     id: &SecretId,
     value: &Value,
     if_version: Option<u32>,
 ) -> Result<(u32, Arc<Cluster>), ApiError> {
     let command = || {
-        let sealed = seal_value(server.backend.seal(), id, value)?;
+        let sealed = seal_value(&*server.backend.drivers().seal, id, value)?;
         let (secret, by) = (id.clone(), caller.name.clone());
         Ok(match if_version {
             Some(if_version) => Command::UpdateSecret { secret, sealed, by, if_version },
@@ -105,11 +104,11 @@ pub(super) async fn store<B: Backend>(
     Ok((version, server.reaches(there).await))
 }
 
-pub(super) fn seal_value(seal: &impl Seal, id: &SecretId, value: &Value) -> Result<Vec<u8>, ApiError> {
+pub(super) fn seal_value(seal: &dyn Seal, id: &SecretId, value: &Value) -> Result<Vec<u8>, ApiError> {
     seal.seal(&id.to_string(), value.bytes()).map_err(|error| locked(id, &error))
 }
 
-async fn history<B: Backend>(Call { cluster, .. }: Call<B>, id: SecretId) -> Answer<SecretHistory> {
+async fn history(Call { cluster, .. }: Call, id: SecretId) -> Answer<SecretHistory> {
     versions(&cluster, &id).ok_or_else(|| none(&cluster, &id))
 }
 
@@ -131,8 +130,8 @@ pub(super) fn versions(cluster: &Cluster, id: &SecretId) -> Option<SecretHistory
 }
 
 /// The one answer that holds a value.
-async fn value<B: Backend>(
-    Call { server, caller, cluster, .. }: Call<B>,
+async fn value(
+    Call { server, caller, cluster, .. }: Call,
     id: SecretId,
     ValueQuery { version }: ValueQuery,
 ) -> Answer<Value> {
@@ -143,7 +142,7 @@ async fn value<B: Backend>(
             .because("that version never existed, or is no longer kept")
             .hint(format!("`mill secret history {id}` lists the available versions"))
     })?;
-    let opened = server.backend.seal().open(&id.to_string(), &kept.sealed);
+    let opened = server.backend.drivers().seal.open(&id.to_string(), &kept.sealed);
     let opened = opened.map_err(|error| locked(&id, &error))?;
     record_read(&server, &caller.doing(&format!("version {number}")), &id).await?;
     Ok(Value::new(opened))
@@ -152,7 +151,7 @@ async fn value<B: Backend>(
 /// Records in the audit log that the caller reads a secret's value. Over the network, no value can be read without
 /// this record. Root on a node could open the value with the node's keys anyway, and may need it to repair the
 /// cluster. In that case the node's own log is enough.
-async fn record_read<B: Backend>(server: &Server<B>, caller: &Caller, id: &SecretId) -> Result<(), ApiError> {
+async fn record_read(server: &Server, caller: &Caller, id: &SecretId) -> Result<(), ApiError> {
     let Err(refused) = server.propose(caller, Command::AuditOnly).await else { return Ok(()) };
     let why = refused.reason.as_deref().unwrap_or(&refused.message);
     if caller.is_local() {
@@ -165,10 +164,7 @@ async fn record_read<B: Backend>(server: &Server<B>, caller: &Caller, id: &Secre
         .hint("try again in a moment; as root on a node, `mill secret get` answers without the record"))
 }
 
-async fn delete<B: Backend>(
-    Call { server, caller, cluster: before, .. }: Call<B>,
-    id: SecretId,
-) -> Answer<Secret> {
+async fn delete(Call { server, caller, cluster: before, .. }: Call, id: SecretId) -> Answer<Secret> {
     let secret = describe(&before, &id, &uses(&before)).ok_or_else(|| none(&before, &id))?;
     let command = Command::DeleteSecret { secret: id.clone(), by: caller.name.clone() };
     server.propose(&caller.answering(&secret), command).await?;
@@ -177,7 +173,7 @@ async fn delete<B: Backend>(
 }
 
 /// A deploy for each project that uses it. One that can't be begun keeps no other from being begun.
-async fn roll<B: Backend>(Call { server, caller, cluster, .. }: Call<B>, id: SecretId) -> Answer<Rolled> {
+async fn roll(Call { server, caller, cluster, .. }: Call, id: SecretId) -> Answer<Rolled> {
     if cluster.secret(&id).is_none() {
         return Err(none(&cluster, &id));
     }
@@ -213,7 +209,7 @@ async fn roll<B: Backend>(Call { server, caller, cluster, .. }: Call<B>, id: Sec
 }
 
 /// The deploy that the same request has begun before.
-fn rolled_before<B: Backend>(server: &Server<B>, caller: &Caller) -> Option<Deploy> {
+fn rolled_before(server: &Server, caller: &Caller) -> Option<Deploy> {
     let cluster = server.cluster();
     let CommandOutput::Deploy(id) = &cluster.done_before(caller.once.as_ref()?).ok()??.done else {
         return None;

@@ -6,31 +6,27 @@ use mill_api::why::{self, Why};
 use mill_model::Workload;
 
 use super::refused_calls;
-use crate::backend::Backend;
 use crate::http::lookup::no_such_workload;
 use crate::http::router::{Answer, Call, Router};
 use crate::http::streams::logs::tail;
 
-pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+pub(in crate::http) fn serve(router: &mut Router) {
     router.serve(services::LIST, list).serve(allocs::LIST, allocs).serve(why::EXPLAIN, why);
 }
 
-async fn list<B: Backend>(Call { server, caller, cluster, .. }: Call<B>) -> Answer<Vec<Service>> {
+async fn list(Call { server, caller, cluster, .. }: Call) -> Answer<Vec<Service>> {
     let cluster = server.with_losses(cluster);
     let view = server.whole_view(&cluster, &caller).await;
     Ok(mill_views::services::services(&view))
 }
 
-async fn allocs<B: Backend>(
-    Call { server, caller, cluster, .. }: Call<B>,
-    query: AllocQuery,
-) -> Answer<Vec<Alloc>> {
+async fn allocs(Call { server, caller, cluster, .. }: Call, query: AllocQuery) -> Answer<Vec<Alloc>> {
     let cluster = server.with_losses(cluster);
     let view = server.whole_view(&cluster, &caller).await;
     Ok(mill_views::allocs::allocs(&view, &query))
 }
 
-async fn why<B: Backend>(Call { server, caller, cluster, .. }: Call<B>, workload: Workload) -> Answer<Why> {
+async fn why(Call { server, caller, cluster, .. }: Call, workload: Workload) -> Answer<Why> {
     let cluster = server.with_losses(cluster);
     let why = mill_views::why::why(&server.whole_view(&cluster, &caller).await, &workload);
     let mut why = why.ok_or_else(|| no_such_workload(&server.view(&cluster), &workload))?;

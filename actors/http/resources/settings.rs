@@ -7,21 +7,17 @@ use mill_model::limits::TRUSTED_PROXIES_MAX;
 use mill_model::settings::{LOG_BYTES, LOG_RETENTION_SECONDS};
 use mill_model::{ClusterSettings, Ipv4Net, NODE_TIMEOUT_SECONDS, SettingsChange};
 
-use crate::backend::Backend;
 use crate::http::router::{Answer, Call, Router};
 
-pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+pub(in crate::http) fn serve(router: &mut Router) {
     router.serve(settings::GET, show).serve(settings::CHANGE, change);
 }
 
-async fn show<B: Backend>(Call { cluster, .. }: Call<B>) -> Answer<ClusterSettings> {
+async fn show(Call { cluster, .. }: Call) -> Answer<ClusterSettings> {
     Ok(cluster.settings.clone())
 }
 
-async fn change<B: Backend>(
-    Call { server, caller, .. }: Call<B>,
-    change: SettingsChange,
-) -> Answer<ClusterSettings> {
+async fn change(Call { server, caller, .. }: Call, change: SettingsChange) -> Answer<ClusterSettings> {
     if change.trusted_proxies.as_ref().is_some_and(|networks| networks.len() > TRUSTED_PROXIES_MAX) {
         return Err(ApiError::new(Code::BadRequest, "the trusted proxies can't be set")
             .because(format!("the list has more than {TRUSTED_PROXIES_MAX} networks"))

@@ -8,15 +8,13 @@ use mill_api::shipping::{self, NodeShipping, Shipping, ShippingRequest};
 use mill_api::{ApiError, Code};
 use mill_drivers::error_chain;
 use mill_drivers::logs::{Chunk, Stream};
-use mill_drivers::seal::Seal as _;
-use mill_drivers::ship::{Batch, Collector, ServiceOutput, Shipper as _};
+use mill_drivers::ship::{Batch, Collector, ServiceOutput};
 use mill_fsm::level::SHIPPING;
 use mill_fsm::{Cluster, Command, shipping as stored};
 use mill_model::limits::PATH_BYTES_MAX;
 use mill_model::names::NameError;
 use mill_model::{Incarnation, SecretBox, Workload};
 
-use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::refusal::not_proposed;
 use crate::http::router::{Answer, Call, Router};
@@ -25,16 +23,12 @@ use crate::http::transport::auth;
 use crate::monitor::shipping_warning;
 use crate::raft::ProposeError;
 
-pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+pub(in crate::http) fn serve(router: &mut Router) {
     router.serve(shipping::GET, get).serve(shipping::SET, set).serve(shipping::REMOVE, remove);
 }
 
 /// Returns a warning for each node whose logs the collector doesn't take.
-pub(super) async fn warnings<B: Backend>(
-    server: &Server<B>,
-    cluster: &Cluster,
-    caller: &Caller,
-) -> Vec<String> {
+pub(super) async fn warnings(server: &Server, cluster: &Cluster, caller: &Caller) -> Vec<String> {
     if cluster.shipping.is_none() || caller.is_passed_on || caller.role.only().is_some() {
         return vec![];
     }
@@ -42,7 +36,7 @@ pub(super) async fn warnings<B: Backend>(
     nodes.iter().filter_map(shipping_warning).map(|warning| warning.to_string()).collect()
 }
 
-async fn nodes<B: Backend>(server: &Server<B>, cluster: &Cluster, caller: &Caller) -> Vec<NodeShipping> {
+async fn nodes(server: &Server, cluster: &Cluster, caller: &Caller) -> Vec<NodeShipping> {
     let others =
         server.ask_others(cluster, caller, |api, _| async move { api.call(shipping::GET, &(), &()).await });
     let mut nodes: Vec<NodeShipping> = others.await.into_iter().flat_map(|other| other.nodes).collect();
@@ -51,7 +45,7 @@ async fn nodes<B: Backend>(server: &Server<B>, cluster: &Cluster, caller: &Calle
     nodes
 }
 
-async fn get<B: Backend>(Call { server, caller, cluster, .. }: Call<B>) -> Answer<Shipping> {
+async fn get(Call { server, caller, cluster, .. }: Call) -> Answer<Shipping> {
     show(&cluster, nodes(&server, &cluster, &caller).await)
 }
 
@@ -63,10 +57,7 @@ fn show(cluster: &Cluster, nodes: Vec<NodeShipping>) -> Answer<Shipping> {
     Ok(Shipping { description, since, traced_per_million, nodes })
 }
 
-async fn set<B: Backend>(
-    Call { server, caller, cluster, .. }: Call<B>,
-    request: ShippingRequest,
-) -> Answer<Shipping> {
+async fn set(Call { server, caller, cluster, .. }: Call, request: ShippingRequest) -> Answer<Shipping> {
     if cluster.level < SHIPPING {
         return Err(not_proposed(ProposeError::Level { needs: SHIPPING, level: cluster.level }));
     }
@@ -87,9 +78,10 @@ async fn set<B: Backend>(
         })?;
     }
     let command = || {
-        let sealed = server.backend.seal().seal(stored::Shipping::LABEL, &plain).map_err(|error| {
-            ApiError::new(Code::Crashed, "the address can't be encrypted").because(error_chain(&error))
-        })?;
+        let sealed =
+            server.backend.drivers().seal.seal(stored::Shipping::LABEL, &plain).map_err(|error| {
+                ApiError::new(Code::Crashed, "the address can't be encrypted").because(error_chain(&error))
+            })?;
         Ok(Command::SetShipping(Some(stored::Shipping {
             description: collector.description(),
             sealed: sealed.into(),
@@ -101,7 +93,7 @@ async fn set<B: Backend>(
     show(&server.cluster(), vec![])
 }
 
-async fn remove<B: Backend>(Call { server, caller, cluster, .. }: Call<B>) -> Answer<EmptyAnswer> {
+async fn remove(Call { server, caller, cluster, .. }: Call) -> Answer<EmptyAnswer> {
     show(&cluster, vec![])?;
     server.propose(&caller, Command::SetShipping(None)).await?;
     Ok(EmptyAnswer {})
@@ -129,7 +121,7 @@ fn read(request: &ShippingRequest) -> Answer<(Collector, SecretBox<Vec<u8>>)> {
     }
 }
 
-async fn test<B: Backend>(server: &Server<B>, collector: &Collector) -> Result<(), String> {
+async fn test(server: &Server, collector: &Collector) -> Result<(), String> {
     let line = || {
         let chunk = Chunk {
             at: server.now(),
@@ -145,7 +137,8 @@ async fn test<B: Backend>(server: &Server<B>, collector: &Collector) -> Result<(
     let node = server.node_name();
     server
         .backend
-        .shipper()
+        .drivers()
+        .shipper
         .ship(collector, &node, Arc::new(batch))
         .await
         .map_err(|error| error_chain(&error))

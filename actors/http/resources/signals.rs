@@ -3,24 +3,23 @@
 use mill_api::allocs::{self, Alloc};
 use mill_api::tasks::{self, SignalRequest, Task};
 use mill_api::{ApiError, Code};
-use mill_drivers::containers::{Containers as _, Signal, UnknownSignal};
+use mill_drivers::containers::{Signal, UnknownSignal};
 use mill_drivers::error_chain;
 use mill_fsm::Command;
 use mill_model::{AllocId, ContainerName};
 
 use super::tasks::{find, replica};
-use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::lookup;
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
 
-pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+pub(in crate::http) fn serve(router: &mut Router) {
     router.serve(tasks::SIGNAL, signal_task).serve(allocs::SIGNAL, signal_alloc);
 }
 
-async fn signal_task<B: Backend>(
-    Call { server, caller, cluster, .. }: Call<B>,
+async fn signal_task(
+    Call { server, caller, cluster, .. }: Call,
     name: String,
     request: SignalRequest,
 ) -> Answer<Task> {
@@ -39,8 +38,8 @@ async fn signal_task<B: Backend>(
     lookup::task(&server.view(&server.cluster()), &id)
 }
 
-async fn signal_alloc<B: Backend>(
-    Call { server, caller, cluster, .. }: Call<B>,
+async fn signal_alloc(
+    Call { server, caller, cluster, .. }: Call,
     name: String,
     request: SignalRequest,
 ) -> Answer<Alloc> {
@@ -63,8 +62,8 @@ async fn signal_alloc<B: Backend>(
 }
 
 /// Sends the signal to a container of this node. The program decides how to react.
-async fn send<B: Backend>(
-    server: &Server<B>,
+async fn send(
+    server: &Server,
     caller: Caller,
     alloc: &mill_fsm::Alloc,
     request: &SignalRequest,
@@ -77,7 +76,7 @@ async fn send<B: Backend>(
     })?;
     let container = ContainerName { alloc: id.clone(), incarnation: alloc.status.incarnation };
     server.propose(&caller.doing(&wanted.to_string()), Command::AuditOnly).await?;
-    server.backend.containers().signal(&container, wanted).await.map_err(|error| {
+    server.backend.drivers().containers.signal(&container, wanted).await.map_err(|error| {
         if error.is_not_found() {
             return not_running(id);
         }

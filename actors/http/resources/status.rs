@@ -4,17 +4,16 @@ use mill_api::status::{self, Alarm, Status};
 use mill_fsm::Cluster;
 
 use super::{top, volumes};
-use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
 use crate::monitor::expiry;
 
-pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+pub(in crate::http) fn serve(router: &mut Router) {
     router.serve(status::GET, status).serve(status::OPENAPI, openapi);
 }
 
-async fn status<B: Backend>(Call { server, caller, cluster, .. }: Call<B>) -> Answer<Status> {
+async fn status(Call { server, caller, cluster, .. }: Call) -> Answer<Status> {
     let cluster = server.with_losses(cluster);
     let (view, volumes, disks, servers, shipping, checks) = tokio::join!(
         server.whole_view(&cluster, &caller),
@@ -32,7 +31,7 @@ async fn status<B: Backend>(Call { server, caller, cluster, .. }: Call<B>) -> An
 }
 
 /// The results of each node's checks of its network and its backup directory.
-async fn check_warnings<B: Backend>(server: &Server<B>, cluster: &Cluster, caller: &Caller) -> Vec<String> {
+async fn check_warnings(server: &Server, cluster: &Cluster, caller: &Caller) -> Vec<String> {
     let others = server
         .ask_others(cluster, caller, |api, _| async move { api.call(status::PROBLEMS, &(), &()).await })
         .await;
@@ -51,11 +50,7 @@ async fn check_warnings<B: Backend>(server: &Server<B>, cluster: &Cluster, calle
 }
 
 /// The other nodes' warnings of file servers. Each asks those of its own containers, since a firewall may let only some through.
-async fn file_servers_elsewhere<B: Backend>(
-    server: &Server<B>,
-    cluster: &Cluster,
-    caller: &Caller,
-) -> Vec<String> {
+async fn file_servers_elsewhere(server: &Server, cluster: &Cluster, caller: &Caller) -> Vec<String> {
     if cluster.runnables.values().all(|runnable| runnable.container().exports().next().is_none()) {
         return vec![];
     }
@@ -67,6 +62,6 @@ async fn file_servers_elsewhere<B: Backend>(
         .collect()
 }
 
-async fn openapi<B: Backend>(_: Call<B>) -> Answer<serde_json::Value> {
+async fn openapi(_: Call) -> Answer<serde_json::Value> {
     Ok(mill_api::openapi::document())
 }

@@ -20,7 +20,6 @@ use super::deploys::images::{UnresolvedImage, check_registries, pin_task};
 use super::deploys::submit::{facts, prepare_run};
 use super::deploys::{grants, privileges, pushed_images};
 use super::secrets::shelf;
-use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::lookup;
 use crate::http::lookup::{no_such_task, no_such_workload};
@@ -28,7 +27,7 @@ use crate::http::refusal::not_proposed;
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
 
-pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+pub(in crate::http) fn serve(router: &mut Router) {
     router
         .serve(tasks::LIST, list)
         .serve(tasks::SPAWN, spawn)
@@ -38,19 +37,16 @@ pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
         .serve(tasks::FORGET, forget);
 }
 
-async fn list<B: Backend>(
-    Call { server, caller, cluster, .. }: Call<B>,
-    query: TaskQuery,
-) -> Answer<Vec<Task>> {
+async fn list(Call { server, caller, cluster, .. }: Call, query: TaskQuery) -> Answer<Vec<Task>> {
     Ok(mill_views::tasks::tasks(&server.whole_view(&cluster, &caller).await, &query))
 }
 
-async fn one<B: Backend>(Call { server, cluster, .. }: Call<B>, name: String) -> Answer<Task> {
+async fn one(Call { server, cluster, .. }: Call, name: String) -> Answer<Task> {
     let id = find(&server, &cluster, &name)?;
     lookup::task(&server.view(&cluster), &id)
 }
 
-async fn spawn<B: Backend>(Call { server, caller, .. }: Call<B>, request: SpawnRequest) -> Answer<Task> {
+async fn spawn(Call { server, caller, .. }: Call, request: SpawnRequest) -> Answer<Task> {
     let project = project_of(&request)?;
     caller.may_deploy(&project)?;
     let cluster = server.cluster();
@@ -62,7 +58,7 @@ async fn spawn<B: Backend>(Call { server, caller, .. }: Call<B>, request: SpawnR
     Ok(Task { warnings, ..submit(&server, &caller, project, spec, input).await? })
 }
 
-async fn run<B: Backend>(Call { server, caller, .. }: Call<B>, request: RunRequest) -> Answer<Task> {
+async fn run(Call { server, caller, .. }: Call, request: RunRequest) -> Answer<Task> {
     let (config, warnings) = prepare_run(&server, &caller, &request.config).await?;
     let Some(workload) = config.workloads().find(|(name, ..)| **name == request.service) else {
         let message = format!("{} has no service or task `{}`", request.config.file, request.service);
@@ -79,8 +75,8 @@ async fn run<B: Backend>(Call { server, caller, .. }: Call<B>, request: RunReque
 }
 
 /// Has a task run. `input` is present if a client supplies its standard input, and true if that is a terminal.
-pub(super) async fn submit<B: Backend>(
-    server: &Server<B>,
+pub(super) async fn submit(
+    server: &Server,
     caller: &Caller,
     project: ProjectName,
     mut spec: TaskSpec,
@@ -114,7 +110,7 @@ pub(super) async fn submit<B: Backend>(
     Ok(Task { stdin, ..lookup::task(&server.view(&cluster), &id)? })
 }
 
-async fn kill<B: Backend>(Call { server, caller, cluster, .. }: Call<B>, name: String) -> Answer<Task> {
+async fn kill(Call { server, caller, cluster, .. }: Call, name: String) -> Answer<Task> {
     let id = match find(&server, &cluster, &name) {
         Ok(id) => id,
         Err(error) => return Err(replica(&cluster, &name).unwrap_or(error)),
@@ -133,7 +129,7 @@ async fn kill<B: Backend>(Call { server, caller, cluster, .. }: Call<B>, name: S
     lookup::task(&server.view(&cluster), &id)
 }
 
-async fn forget<B: Backend>(Call { server, caller, cluster, .. }: Call<B>, name: String) -> Answer<Task> {
+async fn forget(Call { server, caller, cluster, .. }: Call, name: String) -> Answer<Task> {
     let id = find(&server, &cluster, &name)?;
     let view = server.view(&cluster);
     let task = lookup::task(&view, &id)?;
@@ -166,11 +162,7 @@ pub(super) fn replica(cluster: &Cluster, name: &str) -> Option<ApiError> {
     Some(not_proposed(crate::raft::ProposeError::Rejected(rejected)))
 }
 
-pub(in crate::http) fn find<B: Backend>(
-    server: &Server<B>,
-    cluster: &Cluster,
-    name: &str,
-) -> Result<AllocId, ApiError> {
+pub(in crate::http) fn find(server: &Server, cluster: &Cluster, name: &str) -> Result<AllocId, ApiError> {
     let allocs = mill_views::tasks::ids(&server.view(cluster)).into_iter().collect();
     match (NameIndex { allocs, ..NameIndex::default() }).resolve(name) {
         Ok(Target::Alloc(id)) => Ok(id),
@@ -193,8 +185,8 @@ fn project_of(request: &SpawnRequest) -> Result<ProjectName, ApiError> {
 
 /// Prepares a task to run: validates it like a config, and pins its image and secrets. Also returns what the user should
 /// know of that.
-async fn prepare<B: Backend>(
-    server: &Server<B>,
+async fn prepare(
+    server: &Server,
     cluster: &Cluster,
     (project, base): (&ProjectName, TaskSpec),
     request: &SpawnRequest,
@@ -216,7 +208,7 @@ async fn prepare<B: Backend>(
         cap_add: &request.cap_add,
     };
     let parsed = inline.parse().map_err(|complaints| wrong(&complaints))?;
-    let facts = facts(cluster, &parsed.spec, server.backend.seal());
+    let facts = facts(cluster, &parsed.spec, &*server.backend.drivers().seal);
     parsed.check_cluster(&facts).map_err(|complaints| wrong(&complaints))?;
     let before = base.container.pins.clone();
     let task = inline.over(base.clone(), &parsed);
@@ -228,7 +220,7 @@ async fn prepare<B: Backend>(
             .because(reason)
             .hint(pushed_images::HINT));
     }
-    let pinned = pin_task(&server.backend, &server.timings, cluster, &mut alone).await;
+    let pinned = pin_task(&*server.backend, &server.timings, cluster, &mut alone).await;
     let warnings = pinned.map_err(|unresolved| no_image(&unresolved))?.into_values().flatten().collect();
     mill_secrets::pin_all(&mut alone, &shelf(cluster)).map_err(|unknown| {
         let first = unknown.first().map(ToString::to_string).unwrap_or_default();
@@ -248,8 +240,8 @@ async fn prepare<B: Backend>(
 }
 
 /// The task that is to be run, or one of the image alone.
-fn base<B: Backend>(
-    server: &Server<B>,
+fn base(
+    server: &Server,
     cluster: &Cluster,
     project: &ProjectName,
     request: &SpawnRequest,
@@ -326,7 +318,7 @@ fn missing_volumes(cluster: &Cluster, project: &ProjectName, request: &SpawnRequ
     volumes.filter(|volume| !volume.shared).map(warning).collect()
 }
 
-fn no_task_of<B: Backend>(server: &Server<B>, cluster: &Cluster, workload: &Workload) -> ApiError {
+fn no_task_of(server: &Server, cluster: &Cluster, workload: &Workload) -> ApiError {
     let project = cluster.projects.get(&workload.project);
     match project.is_some_and(|project| project.services.contains_key(&workload.name)) {
         true => ApiError::new(Code::BadRequest, format!("`{workload}` is a service"))
@@ -350,7 +342,7 @@ fn unnamed() -> WorkloadName {
 }
 
 /// An id that nothing has.
-fn draw<B: Backend>(server: &Server<B>, cluster: &Cluster, name: &WorkloadName) -> Result<AllocId, ApiError> {
+fn draw(server: &Server, cluster: &Cluster, name: &WorkloadName) -> Result<AllocId, ApiError> {
     let mut bytes = [0; 8];
     loop {
         server.backend.draw(&mut bytes)?;

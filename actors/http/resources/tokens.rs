@@ -15,12 +15,11 @@ use mill_model::grant::Grant;
 use mill_model::limits::{DURATION_MAX, GRANT_ENTRIES_MAX, TOKEN_PROJECTS_MAX};
 use mill_model::{Role, RoleName, Timestamp, TokenId, TokenName};
 
-use crate::backend::Backend;
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
 use crate::monitor::expiry;
 
-pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+pub(in crate::http) fn serve(router: &mut Router) {
     router
         .serve(tokens::WHOAMI, whoami)
         .serve(tokens::LIST, list)
@@ -31,7 +30,7 @@ pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
 /// Longest life that a token can be given: longer is for ever. Ten years.
 const LIFE_MAX: Duration = DURATION_MAX.saturating_mul(122);
 
-async fn whoami<B: Backend>(Call { server, caller, .. }: Call<B>) -> Answer<Whoami> {
+async fn whoami(Call { server, caller, .. }: Call) -> Answer<Whoami> {
     let ca = match Trust::from_pem(&server.cluster().ca_certificate) {
         Ok(Trust::Certificate(ca)) => Some(Fingerprint::of(&ca)),
         Ok(Trust::Pinned(_)) | Err(_) => None,
@@ -48,7 +47,7 @@ async fn whoami<B: Backend>(Call { server, caller, .. }: Call<B>) -> Answer<Whoa
     })
 }
 
-async fn list<B: Backend>(Call { server, .. }: Call<B>) -> Answer<Vec<TokenInfo>> {
+async fn list(Call { server, .. }: Call) -> Answer<Vec<TokenInfo>> {
     let cluster = server.cluster();
     let mut tokens: Vec<&mill_fsm::Token> = cluster.tokens.values().collect();
     tokens.sort_by_key(|token| token.id);
@@ -56,7 +55,7 @@ async fn list<B: Backend>(Call { server, .. }: Call<B>) -> Answer<Vec<TokenInfo>
 }
 
 /// Returns the data of a token that users may see.
-pub(super) fn info<B: Backend>(server: &Server<B>, token: &mill_fsm::Token) -> TokenInfo {
+pub(super) fn info(server: &Server, token: &mill_fsm::Token) -> TokenInfo {
     TokenInfo {
         id: token.id,
         name: token.name.clone(),
@@ -74,10 +73,7 @@ pub(super) fn info<B: Backend>(server: &Server<B>, token: &mill_fsm::Token) -> T
     }
 }
 
-async fn create<B: Backend>(
-    Call { server, caller, .. }: Call<B>,
-    request: CreateToken,
-) -> Answer<CreatedToken> {
+async fn create(Call { server, caller, .. }: Call, request: CreateToken) -> Answer<CreatedToken> {
     let cluster = server.cluster();
     let role = request.scoped_role().ok_or_else(|| no_such_role(&request))?;
     if role.only().is_some_and(|only| only.len() > TOKEN_PROJECTS_MAX) {
@@ -118,7 +114,7 @@ async fn create<B: Backend>(
 }
 
 /// Returns the address at which other machines reach this node's API.
-fn api_address<B: Backend>(server: &Server<B>, cluster: &Cluster) -> Option<SocketAddr> {
+fn api_address(server: &Server, cluster: &Cluster) -> Option<SocketAddr> {
     let port = server.bound.borrow().as_ref()?.port();
     let node = cluster.node_named(&server.node_name())?;
     Some(SocketAddr::new(node.facts.advertise, port))
@@ -210,7 +206,7 @@ fn by_id(cluster: &Cluster, id: TokenId) -> Option<&mill_fsm::Token> {
     cluster.tokens.values().find(|token| token.id == id)
 }
 
-async fn revoke<B: Backend>(Call { server, caller, .. }: Call<B>, name: String) -> Answer<TokenInfo> {
+async fn revoke(Call { server, caller, .. }: Call, name: String) -> Answer<TokenInfo> {
     let cluster = server.cluster();
     let number = name.parse().ok().map(TokenId);
     let named = cluster.tokens.values().find(|token| token.name.as_str() == name);

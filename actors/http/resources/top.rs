@@ -5,26 +5,21 @@ use mill_fsm::Cluster;
 use mill_model::Bytes;
 use mill_model::text::space;
 
-use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
 use crate::monitor::usage;
 
-pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+pub(in crate::http) fn serve(router: &mut Router) {
     router.serve(top::GET, look);
 }
 
-async fn look<B: Backend>(Call { server, caller, cluster, .. }: Call<B>) -> Answer<Top> {
+async fn look(Call { server, caller, cluster, .. }: Call) -> Answer<Top> {
     Ok(whole(&server, &cluster, &caller).await)
 }
 
 /// The resource use of all nodes that answer. If another node asks, of this one.
-pub(in crate::http) async fn whole<B: Backend>(
-    server: &Server<B>,
-    cluster: &Cluster,
-    caller: &Caller,
-) -> Top {
+pub(in crate::http) async fn whole(server: &Server, cluster: &Cluster, caller: &Caller) -> Top {
     if caller.is_passed_on {
         usage::of_node(server, cluster).await
     } else {
@@ -33,11 +28,7 @@ pub(in crate::http) async fn whole<B: Backend>(
 }
 
 /// A warning for each node whose disk has little room left.
-pub(super) async fn disk_warnings<B: Backend>(
-    server: &Server<B>,
-    cluster: &Cluster,
-    caller: &Caller,
-) -> Vec<String> {
+pub(super) async fn disk_warnings(server: &Server, cluster: &Cluster, caller: &Caller) -> Vec<String> {
     let top = whole(server, cluster, caller).await;
     let of_node = |node: &TopNode| {
         // A smaller one isn't the cause.

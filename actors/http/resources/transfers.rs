@@ -13,7 +13,6 @@ use mill_views::standbys::failover_hint;
 use tokio::time::timeout;
 
 use super::backups;
-use crate::backend::Backend;
 use crate::http::lookup;
 use crate::http::refusal::rejected_write;
 use crate::http::router::{Answer, Call, Router};
@@ -24,7 +23,7 @@ const SCOPED_TRANSFERS_MAX: usize = TRANSFERS_MAX / 4;
 /// Slots that no project-scoped token gets, so that drains and an admin's restores can always begin.
 const RESERVED_TRANSFERS: usize = TRANSFERS_MAX / 4;
 
-pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+pub(in crate::http) fn serve(router: &mut Router) {
     router.serve(transfers::BEGIN, begin).serve(transfers::GET, get).serve(transfers::CANCEL, cancel);
 }
 
@@ -83,7 +82,7 @@ pub(in crate::http) fn refused(refusal: &DataRefusal) -> ApiError {
     ApiError::new(code, refusal.to_string()).hint(hint)
 }
 
-async fn begin<B: Backend>(call: Call<B>, id: VolumeId, request: TransferRequest) -> Answer<Transfer> {
+async fn begin(call: Call, id: VolumeId, request: TransferRequest) -> Answer<Transfer> {
     let Call { server, caller, .. } = &call;
     check_request(&call, &id, &request)?;
     let named = request.backup.as_deref();
@@ -186,7 +185,7 @@ fn check_quota(cluster: &Cluster, role: &Role) -> Answer<()> {
         .hint("wait until a transfer ends; `mill volume list` shows them"))
 }
 
-fn check_request<B: Backend>(call: &Call<B>, id: &VolumeId, request: &TransferRequest) -> Answer<()> {
+fn check_request(call: &Call, id: &VolumeId, request: &TransferRequest) -> Answer<()> {
     if let Some(size) = request.size.filter(|size| size.0 < SCRATCH_BYTES_MIN) {
         let least = Bytes(SCRATCH_BYTES_MIN);
         return Err(ApiError::new(Code::BadRequest, format!("a volume of {size} is too small"))
@@ -215,7 +214,7 @@ fn check_request<B: Backend>(call: &Call<B>, id: &VolumeId, request: &TransferRe
 }
 
 /// A cloud volume takes new data only on its own disk.
-fn check_cloud<B: Backend>(call: &Call<B>, id: &VolumeId, request: &TransferRequest) -> Answer<()> {
+fn check_cloud(call: &Call, id: &VolumeId, request: &TransferRequest) -> Answer<()> {
     let spec = coming_spec(&call.cluster, &id.project);
     let mut mounts = spec.iter().flat_map(|spec| spec.containers()).flat_map(|it| it.cloud_volumes());
     let known = call.cluster.volumes.get(id);
@@ -239,8 +238,8 @@ fn size_of(cluster: &Cluster, id: &VolumeId) -> Option<Option<Bytes>> {
     cluster.volumes.get(id).map(|volume| volume.size).max(configured)
 }
 
-fn target<B: Backend>(
-    call: &Call<B>,
+fn target(
+    call: &Call,
     cluster: &Cluster,
     (id, volumes): (&VolumeId, &VolumeGroup),
     kind: &Kind,
@@ -301,13 +300,13 @@ fn target<B: Backend>(
     }
 }
 
-async fn get<B: Backend>(call: Call<B>, id: VolumeId, query: TransferQuery) -> Answer<Transfer> {
+async fn get(call: Call, id: VolumeId, query: TransferQuery) -> Answer<Transfer> {
     let mut own = call.cluster.transfers.values().rev().filter(|it| it.has(&id));
     let transfer = own.find(|it| query.id.is_none_or(|wanted| wanted == it.id)).ok_or_else(|| none(&id))?;
     Ok(show(&call, transfer).await)
 }
 
-async fn cancel<B: Backend>(call: Call<B>, id: VolumeId) -> Answer<Transfer> {
+async fn cancel(call: Call, id: VolumeId) -> Answer<Transfer> {
     let any = || call.cluster.active_transfers().find(|it| it.has(&id));
     let transfer =
         call.cluster.transfer_of(&id).or_else(any).ok_or_else(|| nothing_to_cancel(&call.cluster, &id))?;
@@ -347,7 +346,7 @@ fn none(id: &VolumeId) -> ApiError {
 }
 
 /// A transfer with the progress and the failures that only its node knows.
-async fn show<B: Backend>(Call { server, caller, .. }: &Call<B>, transfer: &stored::Transfer) -> Transfer {
+async fn show(Call { server, caller, .. }: &Call, transfer: &stored::Transfer) -> Transfer {
     let mut told = mill_views::transfers::transfer(&server.view(&server.cluster()), transfer);
     if !transfer.is_active() {
         return told;

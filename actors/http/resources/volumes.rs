@@ -10,14 +10,13 @@ use mill_fsm::{Cluster, Command, Rejected};
 use mill_model::VolumeId;
 use mill_views::View;
 
-use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::refusal::rejected_write;
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
 use crate::monitor::volumes::{diverged, measure, node_name, show_running, stuck, warnings_of};
 
-pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+pub(in crate::http) fn serve(router: &mut Router) {
     router
         .serve(volumes::LIST, list)
         .serve(volumes::GET, get)
@@ -25,21 +24,17 @@ pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
         .serve(volumes::RESET, reset);
 }
 
-async fn list<B: Backend>(Call { server, caller, cluster, .. }: Call<B>) -> Answer<Vec<Volume>> {
+async fn list(Call { server, caller, cluster, .. }: Call) -> Answer<Vec<Volume>> {
     Ok(all(&server, &cluster, &caller).await.into_values().collect())
 }
 
-async fn get<B: Backend>(Call { server, caller, cluster, .. }: Call<B>, wanted: VolumeId) -> Answer<Volume> {
+async fn get(Call { server, caller, cluster, .. }: Call, wanted: VolumeId) -> Answer<Volume> {
     let found = all(&server, &cluster, &caller).await.remove(&wanted);
     found.ok_or_else(|| rejected_write(&Rejected::NoSuchVolume(wanted)))
 }
 
 /// All volumes, as their nodes find them if these answer.
-pub(super) async fn all<B: Backend>(
-    server: &Server<B>,
-    cluster: &Cluster,
-    caller: &Caller,
-) -> BTreeMap<VolumeId, Volume> {
+pub(super) async fn all(server: &Server, cluster: &Cluster, caller: &Caller) -> BTreeMap<VolumeId, Volume> {
     // The room on other nodes depends on projects that the caller may not see.
     let whole = server.cluster();
     let view = server.view(&whole);
@@ -90,11 +85,7 @@ pub(super) async fn all<B: Backend>(
 }
 
 /// A warning for each volume that has little room left or is damaged, and for foreign data that was found in its place.
-pub(super) async fn warnings<B: Backend>(
-    server: &Server<B>,
-    cluster: &Cluster,
-    caller: &Caller,
-) -> Vec<String> {
+pub(super) async fn warnings(server: &Server, cluster: &Cluster, caller: &Caller) -> Vec<String> {
     all(server, cluster, caller)
         .await
         .values()
@@ -115,7 +106,7 @@ pub(super) fn keeps_data(cluster: &Cluster, id: &VolumeId) -> bool {
     has_data && cluster.is_recoverable(id)
 }
 
-async fn delete<B: Backend>(call: Call<B>, id: VolumeId) -> Answer<Volume> {
+async fn delete(call: Call, id: VolumeId) -> Answer<Volume> {
     let told = describe(&call.server.view(&call.cluster), &id)?;
     if let Some(user) = told.used_by.as_ref().filter(|_| told.node_removed && told.cloud.is_none()) {
         return Err(ApiError::new(Code::Conflict, format!("`{}/{user}` uses the volume `{id}`", id.project))
@@ -127,7 +118,7 @@ async fn delete<B: Backend>(call: Call<B>, id: VolumeId) -> Answer<Volume> {
     give_up(&call, told, Command::DeleteVolume(id)).await
 }
 
-async fn reset<B: Backend>(call: Call<B>, id: VolumeId) -> Answer<Volume> {
+async fn reset(call: Call, id: VolumeId) -> Answer<Volume> {
     let told = describe(&call.server.view(&call.cluster), &id)?;
     let node = &told.node;
     if let Some(directory) = &told.directory
@@ -158,11 +149,7 @@ async fn reset<B: Backend>(call: Call<B>, id: VolumeId) -> Answer<Volume> {
     give_up(&call, told, Command::ResetVolume(id)).await
 }
 
-async fn give_up<B: Backend>(
-    Call { server, caller, .. }: &Call<B>,
-    volume: Volume,
-    command: Command,
-) -> Answer<Volume> {
+async fn give_up(Call { server, caller, .. }: &Call, volume: Volume, command: Command) -> Answer<Volume> {
     let told = Volume { deleted: true, recoverable: keeps_data(&server.cluster(), &volume.id()), ..volume };
     server.propose(&caller.answering(&told), command).await?;
     let id = told.id();

@@ -11,7 +11,6 @@ use axum::response::Response;
 use mill_api::archives::{self, ArchiveTold, CopyQuery, PROTOCOL};
 
 use mill_api::{ApiError, Code};
-use mill_drivers::containers::Containers as _;
 use mill_drivers::tree::{self, Ownership, TreeWriter, archive};
 
 use mill_drivers::{error_chain, off_thread};
@@ -23,17 +22,16 @@ use mill_model::{Bytes, ContainerName};
 use tokio::time::timeout;
 
 use super::exec::{accept, close_with};
-use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
 
-pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+pub(in crate::http) fn serve(router: &mut Router) {
     router.serve(archives::COPY, copy);
 }
 
-async fn copy<B: Backend>(
-    Call { server, caller, cluster, head }: Call<B>,
+async fn copy(
+    Call { server, caller, cluster, head }: Call,
     name: String,
     query: CopyQuery,
 ) -> Answer<Response> {
@@ -63,15 +61,16 @@ async fn copy<B: Backend>(
     }))
 }
 
-async fn copy_files<B: Backend>(
-    server: &Server<B>,
+async fn copy_files(
+    server: &Server,
     socket: &mut WebSocket,
     container: &ContainerName,
     query: CopyQuery,
 ) -> io::Result<u64> {
     let root = server
         .backend
-        .containers()
+        .drivers()
+        .containers
         .open_root(container)
         .await
         .map_err(|error| io::Error::other(error_chain(&error)))?;
@@ -98,8 +97,8 @@ async fn copy_files<B: Backend>(
 }
 
 /// Unpacks what the client sends. A client that leaves, or is silent, cuts the archive off.
-pub(super) async fn receive<B: Backend>(
-    server: &Server<B>,
+pub(super) async fn receive(
+    server: &Server,
     socket: &mut WebSocket,
     (writer, rename): (TreeWriter, Option<std::path::PathBuf>),
     done: &AtomicU64,
@@ -126,8 +125,8 @@ pub(super) async fn receive<B: Backend>(
 }
 
 /// Ends work when the daemon stops, or the caller's token does.
-pub(super) async fn while_allowed<B: Backend, T>(
-    server: &Server<B>,
+pub(super) async fn while_allowed<T>(
+    server: &Server,
     caller: Caller,
     work: impl Future<Output = T>,
 ) -> Answer<T> {
@@ -138,7 +137,7 @@ pub(super) async fn while_allowed<B: Backend, T>(
     }
 }
 
-pub(super) async fn finish<B: Backend>(server: &Server<B>, mut socket: WebSocket, bytes: Answer<u64>) {
+pub(super) async fn finish(server: &Server, mut socket: WebSocket, bytes: Answer<u64>) {
     let told = bytes.map_or_else(
         |error| ArchiveTold::Failed { error },
         |bytes| ArchiveTold::Done { bytes: Bytes(bytes) },

@@ -13,12 +13,11 @@ use mill_model::{AllocId, Incarnation, NodeId};
 use tokio::time::sleep;
 
 use super::merge::Cursor;
-use crate::backend::Backend;
 use crate::http::server::Server;
 
 /// Output of an alloc that another node has, and what is needed to ask for more.
-struct Elsewhere<B> {
-    server: Server<B>,
+struct Elsewhere {
+    server: Server,
     api: Result<Api, ApiError>,
     alloc: AllocId,
     query: LogQuery,
@@ -30,8 +29,8 @@ struct Elsewhere<B> {
 }
 
 /// Output as `query` asks for it, which names the alloc; `from`: from there on.
-pub(super) fn output<B: Backend>(
-    server: &Server<B>,
+pub(super) fn output(
+    server: &Server,
     node: NodeId,
     alloc: &AllocId,
     query: LogQuery,
@@ -50,7 +49,7 @@ pub(super) fn output<B: Backend>(
     unfold(state, |mut state| async move { state.next().await.map(|chunk| (Ok(chunk), state)) }).boxed()
 }
 
-impl<B: Backend> Elsewhere<B> {
+impl Elsewhere {
     async fn next(&mut self) -> Option<Chunk> {
         while !self.is_over {
             let heard = match (&mut self.open, &self.api) {

@@ -10,13 +10,10 @@ use mill_api::events::{self, Event, EventQuery};
 use mill_fsm::Cluster;
 
 use super::{ClientDisconnect, EventResponse, answer, last_number};
-use crate::backend::Backend;
 use crate::http::router::{Answer, Call, Reply, Router};
 
-pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
-    router
-        .serve(events::LIST, list_or_follow::<B, Event>)
-        .serve(audit::LIST, list_or_follow::<B, AuditRecord>);
+pub(in crate::http) fn serve(router: &mut Router) {
+    router.serve(events::LIST, list_or_follow::<Event>).serve(audit::LIST, list_or_follow::<AuditRecord>);
 }
 
 /// An item of a list that the state keeps for a while. The numbers of its items count up.
@@ -82,7 +79,7 @@ impl<T: Payload> Reply<ListOrEvents<T>> for Listing<T> {
     }
 }
 
-async fn list_or_follow<B: Backend, T: NumberedItem>(call: Call<B>, query: EventQuery) -> Answer<Listing<T>> {
+async fn list_or_follow<T: NumberedItem>(call: Call, query: EventQuery) -> Answer<Listing<T>> {
     let mut after = last_number(&call.head.headers)?.or(query.since_id).unwrap_or_default();
     if !query.follow {
         return Ok(Listing::List(T::after(&call.cluster, after)));

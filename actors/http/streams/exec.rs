@@ -20,8 +20,7 @@ use bytes::Bytes;
 use mill_api::exec::{self, ERRORS, ExecAsk, ExecTold, INPUT, OUTPUT, PROTOCOL, TerminalSize, message};
 use mill_api::{ApiError, Code};
 use mill_drivers::containers::{
-    ContainerError, Containers as _, ExecControl, ExecHandle, ExecOverrides, ExecRequest, ExecSession, Input,
-    Output, Size,
+    ContainerError, ExecControl, ExecHandle, ExecOverrides, ExecRequest, ExecSession, Input, Output, Size,
 };
 use mill_fsm::Command;
 use mill_model::limits::{EXEC_CHUNK_BYTES, EXEC_MESSAGE_BYTES_MAX, EXEC_SESSIONS_MAX, EXEC_WINDOW_BYTES};
@@ -32,12 +31,11 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::{Instant, interval, sleep_until, timeout};
 
 use super::replica;
-use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
 
-pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+pub(in crate::http) fn serve(router: &mut Router) {
     router.serve(exec::OPEN, |call, name| open(call, name, false));
     router.serve(exec::DEBUG, |call, name| open(call, name, true));
 }
@@ -45,7 +43,7 @@ pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
 /// Typed on a terminal where the input ends. The first Ctrl-D may only complete a line that has no end yet.
 const TERMINAL_INPUT_END: &[u8] = b"\x04\x04";
 
-async fn open<B: Backend>(call: Call<B>, name: String, has_tools: bool) -> Answer<Response> {
+async fn open(call: Call, name: String, has_tools: bool) -> Answer<Response> {
     let Call { server, caller, cluster, head } = call;
     let request = Request::from_parts(head, axum::body::Body::empty());
     let alloc = match has_tools {
@@ -63,8 +61,8 @@ async fn open<B: Backend>(call: Call<B>, name: String, has_tools: bool) -> Answe
 }
 
 /// Takes a WebSocket in, if the node has room for another session.
-pub(super) async fn accept<B: Backend>(
-    server: &Server<B>,
+pub(super) async fn accept(
+    server: &Server,
     request: Request,
     protocol: &'static str,
 ) -> Answer<(WebSocketUpgrade, OwnedSemaphorePermit)> {
@@ -93,8 +91,8 @@ struct ExecTarget {
 }
 
 /// Waits for the first word, and has the program run.
-async fn begin<B: Backend>(
-    server: Server<B>,
+async fn begin(
+    server: Server,
     ExecTarget { caller, container, has_tools }: ExecTarget,
     mut socket: WebSocket,
     _permit: OwnedSemaphorePermit,
@@ -125,7 +123,7 @@ async fn begin<B: Backend>(
         return close_with(&mut socket, ExecTold::Failed { error, code: None }, patience).await;
     }
     let attach = ExecRequest { argv: command, terminal: terminal.map(size), has_tools, overrides };
-    let attached = server.backend.containers().attach(&container, &attach).await;
+    let attached = server.backend.drivers().containers.attach(&container, &attach).await;
     match attached {
         Ok(session) => relay(&server, caller, socket, (container.alloc, session), terminal.is_some()).await,
         Err(error) => close_with(&mut socket, refused(&container.alloc, &error, has_tools), patience).await,
@@ -133,8 +131,8 @@ async fn begin<B: Backend>(
 }
 
 /// Passes the streams of a session on, until its end.
-pub(super) async fn relay<B: Backend>(
-    server: &Server<B>,
+pub(super) async fn relay(
+    server: &Server,
     caller: Caller,
     mut socket: WebSocket,
     (alloc, session): (AllocId, ExecSession),
@@ -254,7 +252,7 @@ impl Parts {
     }
 
     /// Until the program has ended, or the client has left, or may do this no more.
-    async fn run<B: Backend>(self, server: &Server<B>, caller: Caller) {
+    async fn run(self, server: &Server, caller: Caller) {
         let Self { mut session, mut output, mut errors, mut ended } = self;
         let timings = &server.timings;
         let (mut chunk, mut error_chunk) = (vec![0; EXEC_CHUNK_BYTES], vec![0; EXEC_CHUNK_BYTES]);

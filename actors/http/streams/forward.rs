@@ -16,15 +16,14 @@ use tokio::time::timeout;
 
 use super::exec::{accept, relay};
 use super::replica;
-use crate::backend::Backend;
 use crate::http::router::{Answer, Call, Router};
 
-pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+pub(in crate::http) fn serve(router: &mut Router) {
     router.serve(exec::FORWARD, open);
 }
 
-async fn open<B: Backend>(
-    Call { server, caller, cluster, head }: Call<B>,
+async fn open(
+    Call { server, caller, cluster, head }: Call,
     name: String,
     ForwardQuery { port }: ForwardQuery,
 ) -> Answer<Response> {
@@ -38,9 +37,11 @@ async fn open<B: Backend>(
     let (upgrade, permit) = accept(&server, request, PROTOCOL).await?;
     let id = alloc.id.clone();
     server.propose(&caller.doing(&format!("port {port} of {id}")), Command::AuditOnly).await?;
-    let connected =
-        timeout(server.timings.forward_connect_deadline, target.connect(server.backend.containers(), port))
-            .await;
+    let connected = timeout(
+        server.timings.forward_connect_deadline,
+        target.connect(&*server.backend.drivers().containers, port),
+    )
+    .await;
     let session = connected.map_err(Into::into).flatten().map_err(|error: io::Error| {
         ApiError::new(Code::Conflict, format!("{id} doesn't accept connections on port {port}"))
             .because(error.to_string())
@@ -61,7 +62,7 @@ enum ForwardTarget {
 
 impl ForwardTarget {
     /// Within a namespace the loopback addresses come first, as with `kubectl port-forward`: admin pages often listen only there.
-    async fn connect(self, containers: &impl Containers, port: u16) -> io::Result<ExecSession> {
+    async fn connect(self, containers: &dyn Containers, port: u16) -> io::Result<ExecSession> {
         let (name, own) = match self {
             Self::OnNode(address) => return ExecSession::connect(address).await,
             Self::Inside(name, own) => (name, own),

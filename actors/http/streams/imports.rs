@@ -13,7 +13,6 @@ use mill_api::transfers::{self, UploadQuery};
 use mill_api::{ApiError, Code};
 use mill_drivers::tree::mirror::{Mirror, Original};
 use mill_drivers::tree::{self, Attributes, Entry, Kind, Ownership, TreeWriter};
-use mill_drivers::volumes::Volumes as _;
 use mill_drivers::{error_chain, off_thread};
 use mill_fsm::level::ADOPTIONS;
 use mill_fsm::transfer::{Transfer, TransferKind, TransferState, TransferStep};
@@ -25,7 +24,6 @@ use mill_volume::new_copy;
 
 use super::archives::{finish, receive, while_allowed};
 use super::exec::accept;
-use crate::backend::Backend;
 use crate::http::refusal::not_proposed;
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
@@ -36,23 +34,23 @@ enum ImportSource {
     Directory(PathBuf),
 }
 
-pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+pub(in crate::http) fn serve(router: &mut Router) {
     router.serve(transfers::UPLOAD, upload).serve(adoption::MIRROR, mirror);
 }
 
-async fn upload<B: Backend>(call: Call<B>, id: VolumeId, query: UploadQuery) -> Answer<Response> {
+async fn upload(call: Call, id: VolumeId, query: UploadQuery) -> Answer<Response> {
     fill(call, id, ImportSource::Archive(query)).await
 }
 
-async fn mirror<B: Backend>(call: Call<B>, id: VolumeId, query: MirrorQuery) -> Answer<Response> {
+async fn mirror(call: Call, id: VolumeId, query: MirrorQuery) -> Answer<Response> {
     if call.cluster.level < ADOPTIONS {
         return Err(not_proposed(ProposeError::Level { needs: ADOPTIONS, level: call.cluster.level }));
     }
     fill(call, id, ImportSource::Directory(query.path.into())).await
 }
 
-async fn fill<B: Backend>(
-    Call { server, caller, head, .. }: Call<B>,
+async fn fill(
+    Call { server, caller, head, .. }: Call,
     id: VolumeId,
     source: ImportSource,
 ) -> Answer<Response> {
@@ -109,8 +107,8 @@ async fn fill<B: Backend>(
     }))
 }
 
-async fn stage<B: Backend>(
-    server: &Server<B>,
+async fn stage(
+    server: &Server,
     socket: &mut WebSocket,
     (transfer, id): (&Transfer, &VolumeId),
     source: ImportSource,
@@ -119,7 +117,8 @@ async fn stage<B: Backend>(
     let copy = new_copy(&server.cluster(), transfer, id);
     let directory = server
         .backend
-        .volumes()
+        .drivers()
+        .volumes
         .stage(id, copy)
         .await
         .map_err(|error| io::Error::other(error_chain(&error)))?;
@@ -176,12 +175,7 @@ struct DirectoryCopy {
 
 impl DirectoryCopy {
     /// Makes the passes that the client asks for.
-    async fn run<B: Backend>(
-        mut self,
-        server: &Server<B>,
-        socket: &mut WebSocket,
-        done: &AtomicU64,
-    ) -> io::Result<()> {
+    async fn run(mut self, server: &Server, socket: &mut WebSocket, done: &AtomicU64) -> io::Result<()> {
         loop {
             let pass = next_pass(socket).await?;
             self = tokio::select! {

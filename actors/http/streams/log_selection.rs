@@ -13,7 +13,6 @@ use mill_model::limits::LOG_PATTERN_BYTES_MAX;
 use mill_model::{AllocId, ProjectName, RetainedLog, Workload};
 
 use super::retained_logs::{self, LogOnNode};
-use crate::backend::Backend;
 use crate::http::caches::Caches;
 use crate::http::caller::Caller;
 use crate::http::refusal::not_proposed;
@@ -30,8 +29,8 @@ pub(super) enum Whose {
 }
 
 /// Finds the source that a query names. A service that only has retained logs makes it a query for the history.
-pub(super) async fn resolve<B: Backend>(
-    server: &Server<B>,
+pub(super) async fn resolve(
+    server: &Server,
     caller: &Caller,
     cluster: &Cluster,
     query: &mut LogQuery,

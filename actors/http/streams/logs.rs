@@ -11,7 +11,7 @@ use http::header::{ACCEPT, CONTENT_TYPE};
 use mill_api::logs::{self, LogChunk, LogLine, LogQuery, LogStream, RetainedQuery};
 use mill_api::sse::BYTES_CONTENT_TYPE;
 use mill_api::{ApiError, Code};
-use mill_drivers::logs::{Chunk, LogError, Logs as _, Pattern, Query, Runs, Stream};
+use mill_drivers::logs::{Chunk, LogError, Pattern, Query, Runs, Stream};
 use mill_fsm::{Alloc, Cluster};
 use mill_model::limits::{LOG_TAIL_CHARS_MAX, LOG_TAIL_LINES, LOG_TEXT_BYTES_MAX};
 use mill_model::{AllocId, Incarnation, RetainedLog, Timestamp, Workload};
@@ -22,23 +22,18 @@ use super::log_selection::{Whose, check_filters, may_hold_up, resolve};
 use super::merge::{Cursor, Merge};
 use super::retained_logs::{self, Listing, LogOnNode};
 use super::{ClientDisconnect, EventResponse, EventSender, answer, elsewhere, last_event_id};
-use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
 use crate::secrets::redactor_of;
 
-pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+pub(in crate::http) fn serve(router: &mut Router) {
     router.serve(logs::FOLLOW, stream).serve(logs::RETAINED, retained_logs::list);
 }
 
 /// The last lines that a run of an alloc wrote, redacted and cut for a terminal. Nothing if they can't be had: they only add to what
 /// is told.
-pub(in crate::http) async fn tail<B: Backend>(
-    server: &Server<B>,
-    alloc: &AllocId,
-    run: Option<Incarnation>,
-) -> Vec<String> {
+pub(in crate::http) async fn tail(server: &Server, alloc: &AllocId, run: Option<Incarnation>) -> Vec<String> {
     let Some(run) = run else { return vec![] };
     let cluster = server.cluster();
     let elsewhere = cluster.allocs.get(alloc).filter(|alloc| server.is_elsewhere(&cluster, alloc));
@@ -61,8 +56,8 @@ pub(in crate::http) async fn tail<B: Backend>(
     };
     let read = tokio::time::timeout(server.timings.log_tail_deadline, read).await;
     let output = read.ok().and_then(Result::ok).unwrap_or_default().concat();
-    let output =
-        redactor_of(&cluster, server.backend.seal(), alloc).redact(&String::from_utf8_lossy(&output));
+    let output = redactor_of(&cluster, &*server.backend.drivers().seal, alloc)
+        .redact(&String::from_utf8_lossy(&output));
     let lines: Vec<&str> = output.split_terminator('\n').collect();
     let last = lines.get(lines.len().saturating_sub(LOG_TAIL_LINES)..).unwrap_or_default();
     last.iter().copied().map(cut).collect()
@@ -75,8 +70,8 @@ fn cut(line: &str) -> String {
     }
 }
 
-async fn stream<B: Backend>(
-    Call { server, caller, cluster, head }: Call<B>,
+async fn stream(
+    Call { server, caller, cluster, head }: Call,
     mut query: LogQuery,
 ) -> Answer<EventResponse<LogLine>> {
     let now = server.now();
@@ -134,8 +129,8 @@ fn cursor(id: &str) -> Result<Cursor, ApiError> {
     })
 }
 
-struct Reading<B> {
-    server: Server<B>,
+struct Reading {
+    server: Server,
     caller: Caller,
     whose: Whose,
     query: LogQuery,
@@ -161,7 +156,7 @@ struct OutputSender {
     in_bytes: bool,
 }
 
-impl<B: Backend> Reading<B> {
+impl Reading {
     async fn run(mut self) -> Result<(), ClientDisconnect> {
         let mut published = self.server.published.cluster.subscribe();
         let mut is_first = true;

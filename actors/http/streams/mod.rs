@@ -28,6 +28,7 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use futures::{Stream, StreamExt as _, stream};
 use http::HeaderMap;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE};
@@ -42,7 +43,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::caller::Caller;
 use super::router::Reply;
 use super::server::Server;
-use crate::backend::Backend;
 
 /// Items that wait for a client: enough to fill a packet, few enough that a slow client costs nothing.
 const WAITING_MAX: usize = 16;
@@ -120,8 +120,8 @@ impl<T: 'static> Reply<Events<T>> for EventResponse<T> {
 
 /// Returns an answer that `produce` writes as it goes. It is cut when the daemon is about to end, so that its client comes
 /// back to the next one.
-pub(super) fn answer<B: Backend, T: Serialize + 'static, F>(
-    server: Server<B>,
+pub(super) fn answer<T: Serialize + 'static, F>(
+    server: Server,
     caller: Caller,
     produce: impl FnOnce(EventSender<T>) -> F,
 ) -> EventResponse<T>
@@ -130,7 +130,17 @@ where
 {
     let (sender, receiver) = mpsc::channel(WAITING_MAX);
     let producer = produce(EventSender { sender: sender.clone(), item: PhantomData });
-    let out = EventSender::<T> { sender, item: PhantomData };
+    EventResponse(event_stream(server, caller, sender, receiver, Box::pin(producer)), PhantomData)
+}
+
+fn event_stream(
+    server: Server,
+    caller: Caller,
+    sender: mpsc::Sender<Bytes>,
+    receiver: mpsc::Receiver<Bytes>,
+    producer: BoxFuture<'static, Result<(), ClientDisconnect>>,
+) -> Response {
+    let out = EventSender::<()> { sender, item: PhantomData };
     let (every, leaving) = (server.timings.api_keepalive, server.leaving.clone());
     let producer = async move {
         tokio::select! {
@@ -145,11 +155,11 @@ where
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, http::HeaderValue::from_static(sse::CONTENT_TYPE));
     headers.insert(CACHE_CONTROL, http::HeaderValue::from_static("no-store"));
-    EventResponse(response, PhantomData)
+    response
 }
 
 /// Returns the refusal once the caller's token has expired or was revoked.
-async fn access_ends<B: Backend>(caller: Caller, server: Server<B>) -> ApiError {
+async fn access_ends(caller: Caller, server: Server) -> ApiError {
     let refused =
         |why: &str| ApiError::new(Code::Unauthorized, "the request isn't authorized any more").because(why);
     let Some(token) = caller.token else { return std::future::pending().await };

@@ -19,18 +19,17 @@ use tokio::time::Instant;
 
 use super::logs::tail;
 use super::{ClientDisconnect, EventResponse, EventSender, answer, last_number};
-use crate::backend::Backend;
 use crate::http::lookup;
 use crate::http::refusal::no_such_deploy;
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
 
-pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+pub(in crate::http) fn serve(router: &mut Router) {
     router.serve(mill_api::progress::FOLLOW, stream);
 }
 
-async fn stream<B: Backend>(
-    Call { server, caller, cluster, head }: Call<B>,
+async fn stream(
+    Call { server, caller, cluster, head }: Call,
     id: DeployId,
 ) -> Answer<EventResponse<Progress>> {
     lookup::deploy(&cluster, id)?;
@@ -54,8 +53,8 @@ enum Came {
     NotSaid,
 }
 
-struct Watch<B> {
-    server: Server<B>,
+struct Watch {
+    server: Server,
     id: DeployId,
     /// The last event that was told.
     last: u64,
@@ -70,7 +69,7 @@ struct Watch<B> {
     out: EventSender<Progress>,
 }
 
-impl<B: Backend> Watch<B> {
+impl Watch {
     async fn run(mut self) -> Result<(), ClientDisconnect> {
         let mut published = self.server.published.cluster.subscribe();
         loop {
@@ -295,7 +294,7 @@ fn pulling<'a>(cluster: &'a Cluster, deploy: &'a Deploy) -> impl Iterator<Item =
 }
 
 /// Adds the last log lines to news of a failure.
-pub(in crate::http) async fn add_tail<B: Backend>(server: &Server<B>, progress: &mut Progress) {
+pub(in crate::http) async fn add_tail(server: &Server, progress: &mut Progress) {
     use mill_api::Step::{Failed, NotYetHealthy};
     if let (Some(alloc), Failed { attempt, log_tail, .. } | NotYetHealthy { attempt, log_tail, .. }) =
         (&progress.alloc, &mut progress.step)

@@ -7,12 +7,11 @@ use mill_api::{ApiError, Code};
 use mill_fsm::{Alloc, Cluster};
 use mill_model::Phase;
 
-use crate::backend::Backend;
 use crate::http::server::Server;
 
 /// Finds the running alloc for a name: an alloc, or the only replica that a service runs.
-pub(super) fn only<'a, B: Backend>(
-    server: &Server<B>,
+pub(super) fn only<'a>(
+    server: &Server,
     cluster: &'a Cluster,
     name: &str,
 ) -> Result<&'a Arc<Alloc>, ApiError> {
@@ -28,8 +27,8 @@ pub(super) fn only<'a, B: Backend>(
 
 /// Finds a running alloc for a name. Of several it takes a healthy one, and one of this node, so that the node to which a request is
 /// passed on chooses its own.
-pub(super) fn any<'a, B: Backend>(
-    server: &Server<B>,
+pub(super) fn any<'a>(
+    server: &Server,
     cluster: &'a Cluster,
     name: &str,
     is_passed_on: bool,
@@ -46,11 +45,7 @@ pub(super) fn any<'a, B: Backend>(
 /// The meaning of a name, with the first of its allocs that run and all others.
 type Running<'a> = (Target, &'a Arc<Alloc>, Vec<&'a Arc<Alloc>>);
 
-fn running<'a, B: Backend>(
-    server: &Server<B>,
-    cluster: &'a Cluster,
-    name: &str,
-) -> Result<Running<'a>, ApiError> {
+fn running<'a>(server: &Server, cluster: &'a Cluster, name: &str) -> Result<Running<'a>, ApiError> {
     let view = server.view(cluster);
     // What can't run a program isn't meant, unless nothing else has the name.
     let containers = NameIndex { projects: vec![], nodes: vec![], deploys: vec![], ..view.known() };

@@ -5,14 +5,13 @@ use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
 use mill_api::logs::{self, LogQuery, RetainedQuery};
 use mill_api::{ApiError, Code};
-use mill_drivers::logs::{Chunk, LogError, Logs as _, Query};
+use mill_drivers::logs::{Chunk, LogError, Query};
 use mill_fsm::Node;
 use mill_model::{NodeId, NodeName, RetainedLog};
 use tokio::time::timeout;
 
 use super::elsewhere;
 use super::logs::unreadable;
-use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::router::{Answer, Call};
 use crate::http::server::Server;
@@ -32,18 +31,14 @@ pub(super) struct Listing {
     pub(super) silent_nodes: Vec<NodeName>,
 }
 
-pub(super) async fn list<B: Backend>(
-    Call { server, caller, .. }: Call<B>,
+pub(super) async fn list(
+    Call { server, caller, .. }: Call,
     query: RetainedQuery,
 ) -> Answer<Vec<RetainedLog>> {
     of_this_node(&server, &caller, &query).await
 }
 
-async fn of_this_node<B: Backend>(
-    server: &Server<B>,
-    caller: &Caller,
-    query: &RetainedQuery,
-) -> Answer<Vec<RetainedLog>> {
+async fn of_this_node(server: &Server, caller: &Caller, query: &RetainedQuery) -> Answer<Vec<RetainedLog>> {
     let listed = server.backend.logs().retained(query.project.as_ref()).await;
     let mut logs = listed.map_err(|error| unreadable(&error))?;
     logs.retain(|log| {
@@ -53,8 +48,8 @@ async fn of_this_node<B: Backend>(
 }
 
 /// Lists the logs of all nodes, as far as the caller may see them.
-pub(super) async fn of_cluster<B: Backend>(
-    server: &Server<B>,
+pub(super) async fn of_cluster(
+    server: &Server,
     caller: &Caller,
     query: &RetainedQuery,
 ) -> Result<Listing, ApiError> {
@@ -75,11 +70,7 @@ pub(super) async fn of_cluster<B: Backend>(
     Ok(listing)
 }
 
-async fn of_other_node<B: Backend>(
-    server: &Server<B>,
-    node: NodeId,
-    query: &RetainedQuery,
-) -> Option<Vec<RetainedLog>> {
+async fn of_other_node(server: &Server, node: NodeId, query: &RetainedQuery) -> Option<Vec<RetainedLog>> {
     let api = server.api_of(node).ok()?;
     match timeout(server.timings.ask_deadline, api.call(logs::RETAINED, &(), query)).await.ok()? {
         // A node of an earlier version keeps none.
@@ -90,9 +81,9 @@ async fn of_other_node<B: Backend>(
 
 impl LogOnNode {
     /// Returns the log's lines. Nothing is opened or asked until the stream is polled. `local` is the query for this node's files.
-    pub(super) fn read<B: Backend>(
+    pub(super) fn read(
         &self,
-        server: &Server<B>,
+        server: &Server,
         query: &LogQuery,
         local: Query,
     ) -> BoxStream<'static, Result<Chunk, LogError>> {

@@ -6,14 +6,12 @@ use axum::extract::Request;
 use axum::response::Response;
 use mill_api::exec::PROTOCOL;
 use mill_api::{ApiError, Code, tasks};
-use mill_drivers::containers::Containers as _;
 use mill_drivers::error_chain;
 use mill_fsm::{Cluster, Command};
 use mill_model::spec::ContainerOptions;
 use mill_model::{AllocId, ContainerName};
 
 use super::exec::{accept, relay};
-use crate::backend::Backend;
 use crate::http::lookup;
 use crate::http::resources::tasks::find;
 use crate::http::router::{Answer, Call, Router};
@@ -21,7 +19,7 @@ use crate::http::router::{Answer, Call, Router};
 /// Interval for reading the log of a task at whose terminal a user types. The echo of a key takes two of them.
 const ECHO_POLL: Duration = Duration::from_millis(10);
 
-pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+pub(in crate::http) fn serve(router: &mut Router) {
     router.serve(tasks::INPUT, open);
 }
 
@@ -30,7 +28,7 @@ pub(super) fn log_poll(cluster: &Cluster, id: &AllocId) -> Option<Duration> {
     input_options(cluster, id)?.tty.then_some(ECHO_POLL)
 }
 
-async fn open<B: Backend>(Call { server, caller, cluster, head }: Call<B>, name: String) -> Answer<Response> {
+async fn open(Call { server, caller, cluster, head }: Call, name: String) -> Answer<Response> {
     let request = Request::from_parts(head, axum::body::Body::empty());
     let id = find(&server, &cluster, &name)?;
     caller.may_deploy(&lookup::task(&server.view(&cluster), &id)?.workload.project)?;
@@ -45,7 +43,7 @@ async fn open<B: Backend>(Call { server, caller, cluster, head }: Call<B>, name:
     }
     let (upgrade, permit) = accept(&server, request, PROTOCOL).await?;
     let container = ContainerName { alloc: id.clone(), incarnation: alloc.status.incarnation };
-    let opened = server.backend.containers().open_input(&container).await;
+    let opened = server.backend.drivers().containers.open_input(&container).await;
     let session = opened.map_err(|error| refusal.because(error_chain(&error)))?;
     server.propose(&caller, Command::AuditOnly).await?;
     let has_terminal = options.tty;

@@ -6,7 +6,7 @@ use mill_api::table;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 
-use super::test_api::{Fake, TestApi};
+use super::test_api::TestApi;
 use super::world::World;
 use crate::http::resources::router;
 
@@ -36,5 +36,5 @@ async fn unknown_paths_and_methods_are_refused_in_words_and_head_has_no_body() {
 #[test]
 fn router_has_a_handler_for_each_route_of_the_table_and_no_other() {
     let declared: BTreeSet<_> = table::routes().map(|route| (route.method, route.path)).collect();
-    assert_eq!(router::<Fake>().routes().collect::<BTreeSet<_>>(), declared);
+    assert_eq!(router().routes().collect::<BTreeSet<_>>(), declared);
 }

@@ -240,7 +240,7 @@ async fn an_image_that_is_here_runs_while_its_registry_is_away() {
     let first = api.spawn(&of_image("r.test/tool:1")).await.unwrap();
     assert_eq!(refused(spawn().await.unwrap_err()).0, Code::NoImage, "it isn't here");
     let image = first.image.unwrap();
-    room.fake.images.pull(&image, |_| {}).await.unwrap();
+    room.fake.images.pull(&image, &|_| {}).await.unwrap();
     let second = spawn().await.unwrap();
     assert_eq!((second.image.as_ref(), second.warnings.len()), (Some(&image), 1));
     assert!(second.warnings[0].message.starts_with("r.test/tool:1 can't be resolved"), "{second:?}");

@@ -6,26 +6,26 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use crate::volumes::{Confirmations, VolumeProgress};
+use async_trait::async_trait;
 use mill_api::daemon::{InitRequest, Initialized};
 use mill_api::doctor::{Check, Finding};
 use mill_api::join::{JoinCluster, JoinedCluster};
 use mill_api::recovery::{Restoration, RestoreRequest};
 use mill_api::trust::Trust;
 use mill_api::{Api, ApiError, Code};
-use mill_drivers::cloud::FakeCloud;
 use mill_drivers::containers::FakeContainers;
 use mill_drivers::datapath::{InputRules, PathReport, PathTargets};
+use mill_drivers::fakes::Fakes;
 use mill_drivers::images::FakeImages;
 use mill_drivers::ingress::PortOutcome;
-use mill_drivers::logs::{Chunk, FakeLogs, Stream};
+use mill_drivers::logs::{Chunk, FakeLogs, Logs, Stream};
 use mill_drivers::mesh::Peers;
 use mill_drivers::node_directory::{ClusterKeys, Keys, NextCa, Subject};
+use mill_drivers::node_drivers::Drivers;
 use mill_drivers::notify::FakeNotifier;
 use mill_drivers::seal::FakeSeal;
 use mill_drivers::ship::FakeShipper;
 use mill_drivers::sockets::FakeSockets;
-use mill_drivers::store::FakeStores;
-use mill_drivers::volumes::FakeVolumes;
 use mill_drivers::volumes::VolumeStatus;
 use mill_fsm::Command;
 use mill_model::isolation::RefusedAttempts;
@@ -45,17 +45,17 @@ use crate::monitor::{Observer, Records};
 use crate::raft;
 
 /// A node that does what a test says.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(super) struct Fake {
     pub(super) images: FakeImages,
     pub(super) logs: FakeLogs,
     pub(super) seal: FakeSeal,
     pub(super) containers: FakeContainers,
     pub(super) sockets: FakeSockets,
-    cloud: FakeCloud,
     pub(super) notifier: FakeNotifier,
     pub(super) shipper: FakeShipper,
-    volume_copies: FakeVolumes,
+    drivers: Drivers,
+    shared_logs: Arc<dyn Logs>,
     progress: Arc<VolumeProgress>,
     confirmations: Confirmations,
     state: Arc<Mutex<FakeState>>,
@@ -72,6 +72,26 @@ struct FakeState {
 }
 
 impl Fake {
+    fn new() -> Self {
+        let fakes = Fakes::default();
+        let logs = FakeLogs::default();
+        Self {
+            drivers: fakes.drivers(),
+            shared_logs: Arc::new(logs.clone()),
+            images: fakes.images,
+            logs,
+            seal: fakes.seal,
+            containers: fakes.containers,
+            sockets: fakes.sockets,
+            notifier: fakes.notifier,
+            shipper: fakes.shipper,
+            progress: Arc::default(),
+            confirmations: Confirmations::default(),
+            state: Arc::default(),
+            actors: Arc::default(),
+        }
+    }
+
     fn state(&self) -> MutexGuard<'_, FakeState> {
         self.state.lock().unwrap()
     }
@@ -116,56 +136,14 @@ pub(super) fn digest(digit: char) -> Digest {
     format!("sha256:{}", digit.to_string().repeat(64)).parse().unwrap()
 }
 
+#[async_trait]
 impl Backend for Fake {
-    type Images = FakeImages;
-    type Logs = FakeLogs;
-    type Seal = FakeSeal;
-    type Containers = FakeContainers;
-    type Sockets = FakeSockets;
-    type Volumes = FakeVolumes;
-    type Stores = FakeStores;
-    type Cloud = FakeCloud;
-    type Notifier = FakeNotifier;
-    type Shipper = FakeShipper;
-
-    fn notifier(&self) -> &FakeNotifier {
-        &self.notifier
+    fn drivers(&self) -> &Drivers {
+        &self.drivers
     }
 
-    fn shipper(&self) -> &FakeShipper {
-        &self.shipper
-    }
-
-    fn cloud(&self) -> &FakeCloud {
-        &self.cloud
-    }
-
-    fn images(&self) -> &FakeImages {
-        &self.images
-    }
-
-    fn logs(&self) -> &FakeLogs {
-        &self.logs
-    }
-
-    fn seal(&self) -> &FakeSeal {
-        &self.seal
-    }
-
-    fn containers(&self) -> &FakeContainers {
-        &self.containers
-    }
-
-    fn sockets(&self) -> &FakeSockets {
-        &self.sockets
-    }
-
-    fn volumes(&self) -> &FakeVolumes {
-        &self.volume_copies
-    }
-
-    fn stores(&self) -> &FakeStores {
-        &FakeStores
+    fn logs(&self) -> &Arc<dyn Logs> {
+        &self.shared_logs
     }
 
     fn confirmations(&self) -> &Confirmations {
@@ -368,7 +346,7 @@ impl TestApi {
             refuses: Arc::clone(&refuses),
         };
         let log = ActorTree::start::<Log>("raft", args, Arc::clone(&shared)).await.unwrap();
-        let fake = Fake::default();
+        let fake = Fake::new();
         let (member, bound) = (watch::Sender::new(None), watch::Sender::new(None));
         let observer = Observer {
             about: DaemonInfo {
@@ -382,7 +360,7 @@ impl TestApi {
             published: published.clone(),
             raft: watch::Sender::new(Some(log.root())).subscribe(),
             peers: watch::Sender::new(None).subscribe(),
-            backend: fake.clone(),
+            backend: Arc::new(fake.clone()),
             timings: Arc::clone(&shared),
             records: Records::default(),
         };
@@ -392,7 +370,7 @@ impl TestApi {
             bound: bound.clone(),
             entrance: InternodeListener::default(),
         };
-        let tree = ActorTree::start::<Http<Fake>>("http", args, shared).await.unwrap();
+        let tree = ActorTree::start::<Http>("http", args, shared).await.unwrap();
         let _ = fake.actors.set(tree.introspect());
         Self { fake, tree, log, member, bound, timings, world, published, refuses, directory }
     }

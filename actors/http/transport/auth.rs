@@ -19,15 +19,14 @@ use mill_model::{ProjectName, Role, Timestamp, TokenId};
 use mill_rpc::v1::introspect_server;
 use tokio::time::Instant;
 
-use crate::backend::Backend;
 use crate::http::caller::{Caller, Origin, cut, forbidden};
 use crate::http::rate_limit::Source;
 use crate::http::server::Inner;
 use crate::monitor::CALLER;
 
 /// Lets a request in, or says why not. One that `is_consistent` needs a token on every route: the leader works for it.
-pub(super) fn authorize<B: Backend>(
-    server: &Inner<B>,
+pub(super) fn authorize(
+    server: &Inner,
     origin: Origin,
     route: Option<&Route>,
     request: &Parts,
@@ -115,12 +114,7 @@ fn what(method: &str, path: &str) -> String {
 }
 
 /// Finds out who asks, unless they have asked too often.
-fn identify<B: Backend>(
-    server: &Inner<B>,
-    cluster: &Cluster,
-    address: IpAddr,
-    request: &Parts,
-) -> Result<Caller, ApiError> {
+fn identify(server: &Inner, cluster: &Cluster, address: IpAddr, request: &Parts) -> Result<Caller, ApiError> {
     let (source, now, wall) = (Source::from(address), Instant::now(), server.now());
     let locked = server.guard.locked(source, now);
     let known = |token: TokenId| server.guard.knows(source, token, now, &server.timings);
@@ -157,12 +151,7 @@ fn identify<B: Backend>(
 }
 
 /// Holds who asks against the table.
-fn judge<B: Backend>(
-    server: &Inner<B>,
-    caller: &Caller,
-    route: Option<&Route>,
-    request: &Parts,
-) -> Result<(), ApiError> {
+fn judge(server: &Inner, caller: &Caller, route: Option<&Route>, request: &Parts) -> Result<(), ApiError> {
     let path = request.uri.path();
     let Some(route) = route else {
         return match is_introspection(path) {
@@ -196,7 +185,7 @@ pub(super) fn is_introspection(path: &str) -> bool {
 }
 
 /// Puts a refused write into the node's log, as long as it isn't full of them.
-pub(super) fn note_refused<B: Backend>(server: &Inner<B>, caller: &Caller, route: &Route, why: &str) {
+pub(super) fn note_refused(server: &Inner, caller: &Caller, route: &Route, why: &str) {
     if !route.is_write() {
         return;
     }

@@ -13,15 +13,14 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::sync::CancellationToken;
 
 use super::request;
-use crate::backend::Backend;
 use crate::http::caller::Origin;
 use crate::http::router::Router;
 use crate::http::server::Server;
 
 /// Serves one connection until it ends, is cut, or the daemon leaves.
-pub(super) async fn serve<B: Backend>(
-    server: Server<B>,
-    router: Arc<Router<B>>,
+pub(super) async fn serve(
+    server: Server,
+    router: Arc<Router>,
     origin: Origin,
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
 ) {
@@ -68,16 +67,16 @@ pub(super) async fn serve<B: Backend>(
 }
 
 /// An open connection, counted as long as this lives.
-struct ConnectionGuard<B: Backend>(Server<B>);
+struct ConnectionGuard(Server);
 
-impl<B: Backend> ConnectionGuard<B> {
-    fn new(server: Server<B>) -> Self {
+impl ConnectionGuard {
+    fn new(server: Server) -> Self {
         server.connections.fetch_add(1, Ordering::Relaxed);
         Self(server)
     }
 }
 
-impl<B: Backend> Drop for ConnectionGuard<B> {
+impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         self.0.connections.fetch_sub(1, Ordering::Relaxed);
     }

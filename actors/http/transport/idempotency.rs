@@ -18,7 +18,6 @@ use mill_fsm::{CommandOutput, IdempotencyKey, IdempotencyRecord};
 use mill_model::TokenId;
 use mill_model::limits::IDEMPOTENCY_KEY_CHARS_MAX;
 
-use crate::backend::Backend;
 use crate::http::caller::{Caller, digest};
 use crate::http::lookup;
 use crate::http::refusal::rejected_write;
@@ -28,8 +27,8 @@ use crate::http::server::Server;
 const REPLAYED: HeaderName = HeaderName::from_static("idempotency-replayed");
 
 /// Gives the caller the key of its request, if it has one that matters. Returns the answer if it was done before.
-pub(super) fn replay<B: Backend>(
-    server: &Server<B>,
+pub(super) fn replay(
+    server: &Server,
     caller: &mut Caller,
     route: &Route,
     (parts, body): (&Parts, &Bytes),
@@ -44,11 +43,7 @@ pub(super) fn replay<B: Backend>(
 }
 
 /// The answer to what was done before; `None`: its route makes it.
-fn answer<B: Backend>(
-    server: &Server<B>,
-    route: &Route,
-    before: &IdempotencyRecord,
-) -> Result<Option<Response>, ApiError> {
+fn answer(server: &Server, route: &Route, before: &IdempotencyRecord) -> Result<Option<Response>, ApiError> {
     let cluster = server.cluster();
     let mut response = match (&before.once.answer, &before.done) {
         (Some(text), _) => {

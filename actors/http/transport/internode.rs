@@ -29,7 +29,6 @@ use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::server::Server;
 use crate::monitor::CALLER;
@@ -81,7 +80,7 @@ impl v1::api_server::Api for Service {
     }
 }
 
-impl<B: Backend> Server<B> {
+impl Server {
     /// Passes a request on to another node, and its answer back: whole, as a stream, or as a connection of another protocol.
     ///
     /// # Errors

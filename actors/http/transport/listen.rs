@@ -22,7 +22,6 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::task::TaskTracker;
 
 use super::connection;
-use crate::backend::Backend;
 use crate::backend::Member;
 use crate::http::caller::Origin;
 use crate::http::rate_limit::Source;
@@ -108,9 +107,9 @@ pub(in crate::http) fn tls(member: &Member) -> Result<ServerConfig, ListenError>
 }
 
 /// State that an accept loop needs.
-pub(in crate::http) struct ConnectionServer<B> {
-    pub(in crate::http) server: Server<B>,
-    pub(in crate::http) router: Arc<Router<B>>,
+pub(in crate::http) struct ConnectionServer {
+    pub(in crate::http) server: Server,
+    pub(in crate::http) router: Arc<Router>,
     /// Lives as long as the loop and its connections.
     pub(in crate::http) open: TaskTracker,
 }
@@ -119,7 +118,7 @@ pub(in crate::http) struct ConnectionServer<B> {
 const FULL: &[u8] = b"HTTP/1.1 429 Too Many Requests\r\ncontent-type: application/json\r\nconnection: close\r\n\r\n\
 {\"code\":\"overloaded\",\"message\":\"too many connections are open\",\"hint\":\"close some, or try again in a moment\"}";
 
-impl<B: Backend> ConnectionServer<B> {
+impl ConnectionServer {
     /// Serves the local socket until the daemon leaves.
     pub(in crate::http) async fn serve_local(self, listener: UnixListener) {
         let _open = self.open.token();
@@ -236,9 +235,9 @@ impl Drop for ConnectionPermit {
     }
 }
 
-async fn shake_hands_and_serve<B: Backend>(
-    server: Server<B>,
-    router: Arc<Router<B>>,
+async fn shake_hands_and_serve(
+    server: Server,
+    router: Arc<Router>,
     acceptor: TlsAcceptor,
     origin: Origin,
     stream: TcpStream,

@@ -7,7 +7,6 @@ use mill_api::endpoint::{Answerer, Effect, Route};
 use mill_api::{ApiError, Code};
 use mill_model::{NodeId, NodeName};
 
-use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::lookup;
 use crate::http::server::{Inner, Server};
@@ -57,7 +56,7 @@ impl ReadTarget {
     ///
     /// # Errors
     /// There is no such node, or it can't be confirmed in time that this node's state is recent enough.
-    pub(super) async fn elsewhere<B: Backend>(self, server: &Server<B>) -> Result<Option<NodeId>, ApiError> {
+    pub(super) async fn elsewhere(self, server: &Server) -> Result<Option<NodeId>, ApiError> {
         if self.is_consistent {
             server.catch_up().await?;
         }
@@ -73,7 +72,7 @@ fn wrong(word: &str, error: &dyn std::error::Error) -> ApiError {
     ApiError::new(Code::BadRequest, format!("invalid `{word}` in the query")).because(error.to_string())
 }
 
-impl<B: Backend> Server<B> {
+impl Server {
     /// A primary that is up, if this node is none; `None`: it is one, or there is none.
     fn primary_instead(&self) -> Option<NodeId> {
         let (cluster, here, down) = (self.cluster(), self.node_name(), self.down());
@@ -105,7 +104,7 @@ impl<B: Backend> Server<B> {
     }
 }
 
-impl<B: Backend> Inner<B> {
+impl Inner {
     /// Waits until the state includes everything that any client was told before.
     async fn catch_up(&self) -> Result<(), ApiError> {
         let log = self.raft.borrow().clone();

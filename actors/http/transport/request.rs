@@ -18,16 +18,15 @@ use mill_model::Timings;
 
 use super::read_target::ReadTarget;
 use super::{auth, idempotency};
-use crate::backend::Backend;
 use crate::http::caller::Origin;
 use crate::http::router::{Call, Router};
 use crate::http::server::Server;
 use crate::http::{dashboard, refusal};
 use crate::introspect;
 
-pub(super) async fn answer<B: Backend>(
-    server: Server<B>,
-    router: &Router<B>,
+pub(super) async fn answer(
+    server: Server,
+    router: &Router,
     origin: Origin,
     request: Request<Incoming>,
 ) -> Response {
@@ -54,9 +53,9 @@ pub(super) async fn answer<B: Backend>(
     response
 }
 
-async fn handle<B: Backend>(
-    server: &Server<B>,
-    router: &Router<B>,
+async fn handle(
+    server: &Server,
+    router: &Router,
     origin: Origin,
     request: Request<Incoming>,
 ) -> Result<Response, ApiError> {
@@ -83,10 +82,7 @@ async fn handle<B: Backend>(
 }
 
 /// Answers programs that ask for the tree of actors by gRPC, as they ask the plane. No other path is without a route.
-async fn show_actors<B: Backend>(
-    server: &Server<B>,
-    request: Request<Incoming>,
-) -> Result<Response, ApiError> {
+async fn show_actors(server: &Server, request: Request<Incoming>) -> Result<Response, ApiError> {
     if !auth::is_introspection(request.uri().path()) {
         return Err(auth::no_such(request.method(), request.uri().path()));
     }

@@ -2,14 +2,12 @@
 
 use mill_control::notify::News;
 use mill_drivers::error_chain;
-use mill_drivers::notify::{Destination, Message, Notifier as _, NotifyError};
-use mill_drivers::seal::Seal as _;
+use mill_drivers::notify::{Destination, Message, NotifyError};
 use mill_fsm::notify as stored;
 use mill_model::limits::PROBLEM_CHARS_MAX;
 use mill_model::text::cut;
 use serde_json::json;
 
-use crate::backend::Backend;
 use crate::monitor::observer::Observer;
 use crate::recorder::outcome;
 
@@ -27,8 +25,8 @@ pub(crate) struct DeliveryFailure {
 }
 
 /// Sends news to a receiver, or a test message if there are none. A refused message is sent again in a short form.
-pub(crate) async fn deliver<B: Backend>(
-    observer: &Observer<B>,
+pub(crate) async fn deliver(
+    observer: &Observer,
     receiver: &stored::Receiver,
     news: Option<&News>,
 ) -> Result<(), DeliveryFailure> {
@@ -38,7 +36,7 @@ pub(crate) async fn deliver<B: Backend>(
     };
     let send = async {
         let destination = open_receiver(observer, receiver).map_err(|reason| failure(reason, false))?;
-        let notifier = observer.backend.notifier();
+        let notifier = &*observer.backend.drivers().notifier;
         let mut result = notifier.send(&destination, &message(observer, news, TEXT_BYTES_MAX)).await;
         if let Some(news) = news
             && result.as_ref().is_err_and(NotifyError::is_bad_message)
@@ -52,7 +50,7 @@ pub(crate) async fn deliver<B: Backend>(
     result
 }
 
-fn message<B: Backend>(observer: &Observer<B>, news: Option<&News>, text_bytes_max: usize) -> Message {
+fn message(observer: &Observer, news: Option<&News>, text_bytes_max: usize) -> Message {
     let node = observer.node_name();
     let footer = format!("\nSent by Mill on {node}.\n");
     let summary = news.map_or_else(|| "a test".to_owned(), News::summary);
@@ -67,7 +65,7 @@ fn message<B: Backend>(observer: &Observer<B>, news: Option<&News>, text_bytes_m
 }
 
 /// Leaves out the lists of problems, which take most of the room.
-fn short_message<B: Backend>(observer: &Observer<B>, news: &News) -> Message {
+fn short_message(observer: &Observer, news: &News) -> Message {
     let mut message = message(observer, Some(news), SHORT_TEXT_BYTES_MAX);
     message.document["begun"] = json!([]);
     message.document["over"] = json!([]);
@@ -76,11 +74,8 @@ fn short_message<B: Backend>(observer: &Observer<B>, news: &News) -> Message {
 }
 
 /// Decrypts a receiver's address. The error is the reason for which that fails.
-pub(crate) fn open_receiver<B: Backend>(
-    observer: &Observer<B>,
-    receiver: &stored::Receiver,
-) -> Result<Destination, String> {
-    let plain = observer.backend.seal().open(stored::Receiver::LABEL, &receiver.sealed);
+pub(crate) fn open_receiver(observer: &Observer, receiver: &stored::Receiver) -> Result<Destination, String> {
+    let plain = observer.backend.drivers().seal.open(stored::Receiver::LABEL, &receiver.sealed);
     let plain = plain.map_err(|error| format!("its address can't be decrypted: {}", error_chain(&error)))?;
     serde_json::from_slice(plain.expose()).map_err(|_| "its address can't be read".to_owned())
 }

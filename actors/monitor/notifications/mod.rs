@@ -23,11 +23,10 @@ pub(crate) use delivery::{deliver, open_receiver};
 
 use super::observer::Observer;
 use super::problems;
-use crate::backend::Backend;
 use crate::kit::{Job, JobError, JobResult};
 
-pub(super) struct Sender<B> {
-    observer: Arc<Observer<B>>,
+pub(super) struct Sender {
+    observer: Arc<Observer>,
     watch: ProblemWatch,
     leaderless_looks: u32,
     /// Deliveries that the state doesn't have yet.
@@ -35,7 +34,7 @@ pub(super) struct Sender<B> {
     retry_at: BTreeMap<ReceiverName, Instant>,
 }
 
-impl<B: Backend> Job for Sender<B> {
+impl Job for Sender {
     type Work = ();
 
     async fn next(&mut self) {
@@ -54,8 +53,8 @@ impl<B: Backend> Job for Sender<B> {
     }
 }
 
-impl<B: Backend> Sender<B> {
-    pub(super) fn new(observer: Arc<Observer<B>>) -> Self {
+impl Sender {
+    pub(super) fn new(observer: Arc<Observer>) -> Self {
         let watch = ProblemWatch::default();
         Self { observer, watch, leaderless_looks: 0, unrecorded: BTreeMap::new(), retry_at: BTreeMap::new() }
     }

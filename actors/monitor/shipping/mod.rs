@@ -21,11 +21,10 @@ use positions::Positions;
 use readers::Readers;
 
 use super::observer::Observer;
-use crate::backend::Backend;
 use crate::kit::{Job, JobResult};
 
-pub(super) struct LogShipping<B> {
-    observer: Arc<Observer<B>>,
+pub(super) struct LogShipping {
+    observer: Arc<Observer>,
     /// `None` while the cluster has no collector.
     reading: Option<Reading>,
     outbox: Outbox,
@@ -40,18 +39,18 @@ struct Reading {
     next_look: Instant,
 }
 
-pub(super) struct TraceShipping<B> {
-    observer: Arc<Observer<B>>,
+pub(super) struct TraceShipping {
+    observer: Arc<Observer>,
     outbox: Outbox,
 }
 
-impl<B> LogShipping<B> {
-    pub(super) fn new(observer: Arc<Observer<B>>) -> Self {
+impl LogShipping {
+    pub(super) fn new(observer: Arc<Observer>) -> Self {
         Self { observer, reading: None, outbox: Outbox::default() }
     }
 }
 
-impl<B: Backend> Job for LogShipping<B> {
+impl Job for LogShipping {
     type Work = CountedBatch;
 
     async fn next(&mut self) -> CountedBatch {
@@ -80,7 +79,7 @@ impl<B: Backend> Job for LogShipping<B> {
 }
 
 impl Reading {
-    async fn resume<B: Backend>(observer: &Observer<B>, since: Timestamp) -> Self {
+    async fn resume(observer: &Observer, since: Timestamp) -> Self {
         let file = AtomicFile::at(observer.data_dir().join("shipped.json"));
         // Without its positions a node ships all that it has again.
         let stored = file.read().await.ok().flatten().and_then(|bytes| serde_json::from_slice(&bytes).ok());
@@ -91,7 +90,7 @@ impl Reading {
     }
 
     /// Reads for up to one interval. The caller has shipped all earlier batches.
-    async fn read<B: Backend>(&mut self, observer: &Observer<B>) -> Option<CountedBatch> {
+    async fn read(&mut self, observer: &Observer) -> Option<CountedBatch> {
         if self.next_look <= Instant::now() {
             self.next_look = Instant::now() + observer.timings.ship_every;
             self.readers.follow_allocs(observer, &mut self.positions).await;
@@ -110,13 +109,13 @@ impl Reading {
     }
 }
 
-impl<B> TraceShipping<B> {
-    pub(super) fn new(observer: Arc<Observer<B>>) -> Self {
+impl TraceShipping {
+    pub(super) fn new(observer: Arc<Observer>) -> Self {
         Self { observer, outbox: Outbox::default() }
     }
 }
 
-impl<B: Backend> Job for TraceShipping<B> {
+impl Job for TraceShipping {
     type Work = CountedBatch;
 
     async fn next(&mut self) -> CountedBatch {
@@ -148,6 +147,6 @@ fn shipping_since(cluster: &Cluster) -> Option<Timestamp> {
     cluster.shipping.as_ref().map(|shipping| shipping.since)
 }
 
-async fn until_shipping<B: Backend>(observer: &Observer<B>) {
+async fn until_shipping(observer: &Observer) {
     drop(observer.published.cluster.subscribe().wait_for(|cluster| cluster.shipping.is_some()).await);
 }

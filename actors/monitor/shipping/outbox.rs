@@ -4,14 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mill_drivers::error_chain;
-use mill_drivers::seal::Seal as _;
-use mill_drivers::ship::{Batch, Collector, ShipError, Shipper as _};
+use mill_drivers::ship::{Batch, Collector, ShipError};
 use mill_fsm::shipping as stored;
 use mill_model::limits::PROBLEM_CHARS_MAX;
 use mill_model::text::cut;
 use tokio::time::{Instant, timeout_at};
 
-use crate::backend::Backend;
 use crate::kit::{JobError, JobResult};
 use crate::monitor::observer::Observer;
 use crate::recorder::outcome;
@@ -55,7 +53,7 @@ impl Delivery {
 
 impl Outbox {
     /// Returns the batch that has to be sent again, when its time has come.
-    pub(super) async fn next_retry<B: Backend>(&mut self, observer: &Observer<B>) -> Option<CountedBatch> {
+    pub(super) async fn next_retry(&mut self, observer: &Observer) -> Option<CountedBatch> {
         let Retry { batch, at, collector } = self.0.take()?;
         let mut published = observer.published.cluster.subscribe();
         // The delay doesn't apply to a new collector.
@@ -64,11 +62,7 @@ impl Outbox {
     }
 
     /// Sends a batch once. Spans are retried only if the collector requests it.
-    pub(super) async fn send<B: Backend>(
-        &mut self,
-        observer: &Observer<B>,
-        batch: CountedBatch,
-    ) -> JobResult {
+    pub(super) async fn send(&mut self, observer: &Observer, batch: CountedBatch) -> JobResult {
         let collector = observer.cluster().shipping.clone();
         let (delivery, trouble) = offer(observer, collector.as_ref(), &batch).await;
         let is_output = matches!(*batch.batch, Batch::Output(_));
@@ -95,20 +89,22 @@ impl Outbox {
 }
 
 /// Returns the result, with the reason if the collector didn't take all of the batch.
-async fn offer<B: Backend>(
-    observer: &Observer<B>,
+async fn offer(
+    observer: &Observer,
     shipping: Option<&stored::Shipping>,
     CountedBatch { batch, count }: &CountedBatch,
 ) -> (Delivery, Option<String>) {
     let Some(shipping) = shipping else { return (Delivery::Failed, None) };
     let node = observer.node_name();
     let (delivery, trouble) = match open_collector(observer, shipping) {
-        Ok(collector) => match observer.backend.shipper().ship(&collector, &node, Arc::clone(batch)).await {
-            Ok(()) => (Delivery::Done { rejected: 0 }, None),
-            Err(error) => {
-                (Delivery::of_error(&error, *count), Some(cut(error_chain(&error), PROBLEM_CHARS_MAX)))
+        Ok(collector) => {
+            match observer.backend.drivers().shipper.ship(&collector, &node, Arc::clone(batch)).await {
+                Ok(()) => (Delivery::Done { rejected: 0 }, None),
+                Err(error) => {
+                    (Delivery::of_error(&error, *count), Some(cut(error_chain(&error), PROBLEM_CHARS_MAX)))
+                }
             }
-        },
+        }
         Err(reason) => (Delivery::Failed, Some(reason)),
     };
     metrics::counter!("mill_shipped_batches_total", "outcome" => outcome(trouble.is_none())).increment(1);
@@ -116,11 +112,8 @@ async fn offer<B: Backend>(
 }
 
 /// Decrypts the collector's address. The error is the reason for which that fails.
-pub(crate) fn open_collector<B: Backend>(
-    observer: &Observer<B>,
-    shipping: &stored::Shipping,
-) -> Result<Collector, String> {
-    let plain = observer.backend.seal().open(stored::Shipping::LABEL, &shipping.sealed);
+pub(crate) fn open_collector(observer: &Observer, shipping: &stored::Shipping) -> Result<Collector, String> {
+    let plain = observer.backend.drivers().seal.open(stored::Shipping::LABEL, &shipping.sealed);
     let plain = plain.map_err(|error| format!("its address can't be decrypted: {}", error_chain(&error)))?;
     serde_json::from_slice(plain.expose()).map_err(|_| "its address can't be read".to_owned())
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures::stream::{BoxStream, SelectAll};
 use futures::{StreamExt as _, future};
 use mill_drivers::error_chain;
-use mill_drivers::logs::{LogError, Logs as _, Query};
+use mill_drivers::logs::{LogError, Query};
 use mill_drivers::ship::ServiceOutput;
 use mill_fsm::Alloc;
 use mill_model::AllocId;
@@ -16,7 +16,6 @@ use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::positions::Positions;
-use crate::backend::Backend;
 use crate::monitor::observer::Observer;
 
 /// The output of this node's allocs.
@@ -31,11 +30,7 @@ pub(super) struct Readers {
 
 impl Readers {
     /// Begins to read new allocs, and forgets those that the cluster has forgotten.
-    pub(super) async fn follow_allocs<B: Backend>(
-        &mut self,
-        observer: &Observer<B>,
-        positions: &mut Positions,
-    ) {
+    pub(super) async fn follow_allocs(&mut self, observer: &Observer, positions: &mut Positions) {
         let cluster = observer.cluster();
         self.unreadable = None;
         positions.allocs.retain(|id, _| cluster.allocs.contains_key(id));

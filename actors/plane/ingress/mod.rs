@@ -33,15 +33,15 @@ pub(super) enum Msg {
 }
 
 #[derive(Clone)]
-pub(super) struct Args<I> {
-    pub ingress: I,
+pub(super) struct Args {
+    pub ingress: Arc<dyn Driver>,
     pub(crate) tables: watch::Receiver<Arc<Tables>>,
     /// Reason why routes aren't served as they should be. `None` if they are.
     pub trouble: watch::Sender<Option<String>>,
 }
 
-pub(super) struct Ingress<I> {
-    args: Args<I>,
+pub(super) struct Ingress {
+    args: Args,
     /// The table that was given to the driver last.
     table: Option<Arc<IngressTable>>,
     serving: Option<TaskHandle>,
@@ -50,11 +50,11 @@ pub(super) struct Ingress<I> {
     crowding: Option<TaskHandle>,
 }
 
-impl<I: Driver> kit::Actor for Ingress<I> {
+impl kit::Actor for Ingress {
     type Msg = Msg;
-    type Args = Args<I>;
+    type Args = Args;
 
-    async fn start(ctx: &ActorContext<Self>, args: Args<I>) -> Result<Self, Crash> {
+    async fn start(ctx: &ActorContext<Self>, args: Args) -> Result<Self, Crash> {
         ctx.watch(args.tables.clone(), || Msg::Changed);
         let mut state = Self { args, table: None, serving: None, again: None, crowding: None };
         state.serve(ctx);
@@ -81,7 +81,7 @@ impl<I: Driver> kit::Actor for Ingress<I> {
     }
 }
 
-impl<I: Driver> Ingress<I> {
+impl Ingress {
     fn serve(&mut self, ctx: &ActorContext<Self>) {
         let wanted = self.args.tables.borrow_and_update().ingress.clone();
         if self.serving.is_some() || wanted == self.table {

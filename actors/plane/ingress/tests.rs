@@ -21,9 +21,8 @@ async fn newest_table_is_served_also_while_a_port_is_taken() {
     let (ingress, timings) = (FakeIngress::default(), Arc::new(mill_model::Timings::default()));
     let (publish, tables_seen) = watch::channel(Arc::default());
     let (trouble, trouble_seen) = watch::channel(None);
-    let args = Args { ingress: ingress.clone(), tables: tables_seen, trouble };
-    let _tree =
-        ActorTree::start::<Ingress<FakeIngress>>("ingress", args, Arc::clone(&timings)).await.unwrap();
+    let args = Args { ingress: Arc::new(ingress.clone()), tables: tables_seen, trouble };
+    let _tree = ActorTree::start::<Ingress>("ingress", args, Arc::clone(&timings)).await.unwrap();
     let moment = || tokio::time::sleep(Duration::from_millis(1));
     moment().await;
     assert_eq!(served(&ingress), None, "the daemon has said nothing yet");

@@ -39,8 +39,8 @@ pub(super) struct Progress {
 }
 
 #[derive(Clone)]
-pub(super) struct Args<L> {
-    pub logs: L,
+pub(super) struct Args {
+    pub logs: Arc<dyn Logs>,
     pub(crate) tables: watch::Receiver<Arc<Tables>>,
     pub progress: watch::Sender<Progress>,
 }
@@ -51,12 +51,12 @@ struct CapturedStream {
     ended: Arc<AtomicBool>,
 }
 
-pub(super) struct Readers<L> {
-    args: Args<L>,
+pub(super) struct Readers {
+    args: Args,
     captured: BTreeMap<StreamName, CapturedStream>,
 }
 
-impl<L: Logs> Readers<L> {
+impl Readers {
     /// Captures what the tables say, and nothing else.
     fn converge(&mut self, ctx: &ActorContext<Self>) -> Result<(), Crash> {
         let tables = Arc::clone(&self.args.tables.borrow_and_update());
@@ -112,7 +112,7 @@ impl<L: Logs> Readers<L> {
             readers: ctx.address(),
         };
         // One stream's trouble is its own.
-        let reader = ctx.spawn_child::<Reader<L>>(stream.name.to_string(), args, Restart::Forever)?;
+        let reader = ctx.spawn_child::<Reader>(stream.name.to_string(), args, Restart::Forever)?;
         Ok(CapturedStream { reader, ended })
     }
 
@@ -126,11 +126,11 @@ impl<L: Logs> Readers<L> {
     }
 }
 
-impl<L: Logs> kit::Actor for Readers<L> {
+impl kit::Actor for Readers {
     type Msg = Msg;
-    type Args = Args<L>;
+    type Args = Args;
 
-    async fn start(ctx: &ActorContext<Self>, args: Args<L>) -> Result<Self, Crash> {
+    async fn start(ctx: &ActorContext<Self>, args: Args) -> Result<Self, Crash> {
         // What an earlier life drained is drained again: its streams are captured anew.
         args.progress.send_modify(|progress| progress.drained.clear());
         ctx.watch(args.tables.clone(), || Msg::Tables);

@@ -6,7 +6,6 @@
 //! - restarted by: the readers' room, however often
 
 use std::io;
-use std::marker::PhantomData;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -28,12 +27,12 @@ pub(super) enum Msg {
 }
 
 #[derive(Clone)]
-pub(super) struct Args<L> {
+pub(super) struct Args {
     pub(super) name: StreamName,
     pub(super) fifo: PathBuf,
     /// True if the container is gone. A message also reports this, for a task that waits for output.
     pub(super) ended: Arc<AtomicBool>,
-    pub(super) logs: L,
+    pub(super) logs: Arc<dyn Logs>,
     pub(super) readers: Address<super::Msg>,
 }
 
@@ -51,7 +50,7 @@ impl Counts {
     }
 }
 
-pub(super) struct Reader<L> {
+pub(super) struct Reader {
     name: StreamName,
     readers: Address<super::Msg>,
     counts: Arc<Counts>,
@@ -59,10 +58,9 @@ pub(super) struct Reader<L> {
     end: Arc<Notify>,
     ended: Arc<AtomicBool>,
     _capturing: Option<TaskHandle>,
-    _logs: PhantomData<fn() -> L>,
 }
 
-impl<L> Reader<L> {
+impl Reader {
     fn captured(&self, result: Result<Result<(), LogError>, TaskPanicked>) -> Result<(), Crash> {
         result??;
         // A room that is between two lives starts this one anew, and it is drained again.
@@ -72,7 +70,11 @@ impl<L> Reader<L> {
 }
 
 /// Captures until the container is gone and nothing is left.
-async fn capture<C: Capture>(mut capture: C, end: Arc<Notify>, counts: Arc<Counts>) -> Result<(), LogError> {
+async fn capture(
+    mut capture: Box<dyn Capture>,
+    end: Arc<Notify>,
+    counts: Arc<Counts>,
+) -> Result<(), LogError> {
     loop {
         tokio::select! {
             biased;
@@ -84,11 +86,11 @@ async fn capture<C: Capture>(mut capture: C, end: Arc<Notify>, counts: Arc<Count
     Ok(())
 }
 
-impl<L: Logs> kit::Actor for Reader<L> {
+impl kit::Actor for Reader {
     type Msg = Msg;
-    type Args = Args<L>;
+    type Args = Args;
 
-    async fn start(ctx: &ActorContext<Self>, args: Args<L>) -> Result<Self, Crash> {
+    async fn start(ctx: &ActorContext<Self>, args: Args) -> Result<Self, Crash> {
         let Args { name, fifo, ended, logs, readers } = args;
         let opened = logs.capture(&name, &fifo).await;
         let gone = |source: &io::Error| source.kind() == io::ErrorKind::NotFound;
@@ -99,7 +101,6 @@ impl<L: Logs> kit::Actor for Reader<L> {
             end: Arc::new(Notify::new()),
             ended,
             _capturing: None,
-            _logs: PhantomData,
         };
         match opened {
             Ok(opened) => {

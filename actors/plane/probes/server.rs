@@ -7,7 +7,7 @@ use std::{fmt, io};
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use mill_drivers::net::{Datagrams as _, Net};
+use mill_drivers::net::Net;
 use mill_gossip::{DATAGRAM_BYTES_MAX, machine_probes};
 use mill_model::ContainerName;
 use tokio::time::Instant;
@@ -27,7 +27,7 @@ type Serve = dyn Fn(ProbeTable) -> BoxFuture<'static, io::Result<()>> + Send + S
 impl ProbeServer {
     /// `list` returns the running containers below a parent cgroup, or `None` if it can't tell.
     pub fn new(
-        net: impl Net,
+        net: Arc<dyn Net>,
         list: impl Fn(&str) -> Option<BTreeSet<ContainerName>> + Clone + Send + Sync + 'static,
     ) -> Self {
         Self(Arc::new(move |table| serve(net.clone(), list.clone(), table).boxed()))
@@ -46,7 +46,7 @@ impl fmt::Debug for ProbeServer {
 }
 
 async fn serve(
-    net: impl Net,
+    net: Arc<dyn Net>,
     list: impl Fn(&str) -> Option<BTreeSet<ContainerName>>,
     table: ProbeTable,
 ) -> io::Result<()> {

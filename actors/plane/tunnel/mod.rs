@@ -41,23 +41,23 @@ pub(super) struct TunnelStatus {
 }
 
 #[derive(Clone)]
-pub(super) struct Args<M> {
-    pub mesh: M,
+pub(super) struct Args {
+    pub mesh: Arc<dyn Mesh>,
     pub(crate) tables: watch::Receiver<Arc<Tables>>,
 }
 
-pub(super) struct Tunnel<M> {
-    args: Args<M>,
+pub(super) struct Tunnel {
+    args: Args,
     upkeep: Reconciler,
     look: Option<TimerHandle>,
     telling: Vec<TaskHandle>,
 }
 
-impl<M: Mesh> kit::Actor for Tunnel<M> {
+impl kit::Actor for Tunnel {
     type Msg = Msg;
-    type Args = Args<M>;
+    type Args = Args;
 
-    async fn start(ctx: &ActorContext<Self>, args: Args<M>) -> Result<Self, Crash> {
+    async fn start(ctx: &ActorContext<Self>, args: Args) -> Result<Self, Crash> {
         ctx.watch(args.tables.clone(), || Msg::Look);
         let mut state = Self { args, upkeep: Reconciler::default(), look: None, telling: vec![] };
         state.apply(ctx);
@@ -93,7 +93,7 @@ impl<M: Mesh> kit::Actor for Tunnel<M> {
     }
 }
 
-impl<M: Mesh> Tunnel<M> {
+impl Tunnel {
     /// Makes the interface as the tables say.
     fn apply(&mut self, ctx: &ActorContext<Self>) {
         self.look = None;

@@ -68,18 +68,19 @@ async fn a_state_whose_line_breaks_is_sent_on_from_there() {
     let cluster = watch::Sender::new(Arc::<Cluster>::default());
     let heard = ReceivedStates::default();
     let log = ActorTree::start::<Ear>("raft", Arc::clone(&heard), Arc::default()).await.unwrap();
-    let peers = Peers::new(two.clone(), THERE, cluster.subscribe(), watch::channel(1).1, Arc::default());
+    let peers =
+        Peers::new(Arc::new(two.clone()), THERE, cluster.subscribe(), watch::channel(1).1, Arc::default());
     let service = Service::server(log.root(), peers, cluster.subscribe(), Arc::default());
     let at = ListenAddress::Advertised(SocketAddr::new(THERE, PORT));
     let args = rpc::Args {
-        net: two,
+        net: Arc::new(two),
         at,
         routes: Routes::new(service),
         cluster: cluster.subscribe(),
         congestion_factor: watch::channel(1).1,
     };
-    let _rpc = ActorTree::start::<Rpc<FakeNet>>("rpc", args, Arc::default()).await.unwrap();
-    let peers = Peers::new(one, HERE, cluster.subscribe(), watch::channel(1).1, Arc::default());
+    let _rpc = ActorTree::start::<Rpc>("rpc", args, Arc::default()).await.unwrap();
+    let peers = Peers::new(Arc::new(one), HERE, cluster.subscribe(), watch::channel(1).1, Arc::default());
     peers.heard(NodeId(2), THERE);
     let client = &mut LogClient::new(peers.to(NodeId(2)).unwrap());
 

@@ -6,10 +6,9 @@ use std::sync::Arc;
 use futures::future::try_join_all;
 use mill_api::backups::BackupPhase;
 use mill_control::backups::History;
-use mill_drivers::containers::{ContainerError, Containers as _};
-use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
+use mill_drivers::containers::ContainerError;
 use mill_drivers::store::{SaveSource, StoreError};
-use mill_drivers::volumes::{MountedVolume, VolumeError, Volumes as _};
+use mill_drivers::volumes::{MountedVolume, VolumeError};
 use mill_fsm::Cluster;
 use mill_fsm::backup::SavedBackup;
 use mill_model::backup::{SavedVolume, Snapshot, Subject};
@@ -68,9 +67,9 @@ impl From<BackupError> for OperationError {
 }
 
 impl Backup {
-    pub(super) async fn execute<O: NodeDrivers>(
+    pub(super) async fn execute(
         &mut self,
-        node: &MemberContext<O>,
+        node: &MemberContext,
         slots: &BackupSlots,
         operation: BackupOperation,
     ) -> Result<Reply, BackupError> {
@@ -109,13 +108,13 @@ impl Backup {
         self.progress.iter().for_each(|progress| progress.enter(phase));
     }
 
-    async fn prepare<O: NodeDrivers>(
+    async fn prepare(
         &mut self,
-        node: &MemberContext<O>,
+        node: &MemberContext,
         volumes: BTreeMap<VolumeId, Option<Timestamp>>,
     ) -> Result<Reply, BackupError> {
-        let drivers = node.outside.drivers();
-        let store = OpenStore::of(&node.cluster(), drivers.stores(), drivers.seal())?;
+        let drivers = &node.outside.drivers;
+        let store = OpenStore::of(&node.cluster(), &drivers.stores, &*drivers.seal)?;
         for (id, stamp) in volumes {
             match storage::open(node, &id, stamp).await {
                 Ok(mounted) => _ = self.mounts.insert(id, mounted),
@@ -128,21 +127,17 @@ impl Backup {
         Ok(Reply::Mounted(self.mounts.keys().cloned().collect()))
     }
 
-    async fn create_copies<O: NodeDrivers>(&mut self, node: &MemberContext<O>) -> Result<(), BackupError> {
+    async fn create_copies(&mut self, node: &MemberContext) -> Result<(), BackupError> {
         self.enter(BackupPhase::Copying);
         for (id, mounted) in &self.mounts {
-            let directory = node.outside.drivers().volumes().snapshot_directory(id, &mounted.path).await;
+            let directory = node.outside.drivers.volumes.snapshot_directory(id, &mounted.path).await;
             let directory = directory.map_err(|source| BackupError::Volume { id: id.clone(), source })?;
             self.copies.push(LocalCopy::create(mounted, directory).await?);
         }
         Ok(())
     }
 
-    async fn pass<O: NodeDrivers>(
-        &mut self,
-        node: &MemberContext<O>,
-        is_last: bool,
-    ) -> Result<(), BackupError> {
+    async fn pass(&mut self, node: &MemberContext, is_last: bool) -> Result<(), BackupError> {
         let passes = try_join_all(self.copies.drain(..).map(|copy| copy.pass(node.now(), is_last)));
         let limit = node.timings.backup_pause_max;
         self.copies = if is_last {
@@ -153,12 +148,12 @@ impl Backup {
         Ok(())
     }
 
-    async fn upload<O: NodeDrivers>(&mut self, node: &MemberContext<O>) -> Result<Reply, BackupError> {
+    async fn upload(&mut self, node: &MemberContext) -> Result<Reply, BackupError> {
         self.enter(BackupPhase::Uploading);
         require_all(node, &self.mounts).await?;
-        let drivers = node.outside.drivers();
+        let drivers = &node.outside.drivers;
         let cluster = node.cluster();
-        let store = OpenStore::of(&cluster, drivers.stores(), drivers.seal())?;
+        let store = OpenStore::of(&cluster, &drivers.stores, &*drivers.seal)?;
         let copies = try_join_all(self.copies.drain(..).map(LocalCopy::finish)).await?;
         let history = History::new(&cluster, &self.snapshots);
         let source_of = |(index, (id, mounted)): (usize, (&VolumeId, &MountedVolume))| SaveSource {
@@ -202,32 +197,32 @@ impl Backup {
     }
 }
 
-async fn forget<O: NodeDrivers>(node: &MemberContext<O>, ids: Vec<String>) -> Result<(), StoreError> {
-    let drivers = node.outside.drivers();
-    OpenStore::of(&node.cluster(), drivers.stores(), drivers.seal())?.forget(ids).await;
+async fn forget(node: &MemberContext, ids: Vec<String>) -> Result<(), StoreError> {
+    let drivers = &node.outside.drivers;
+    OpenStore::of(&node.cluster(), &drivers.stores, &*drivers.seal)?.forget(ids).await;
     Ok(())
 }
 
-async fn run_command<O: NodeDrivers>(
-    node: &MemberContext<O>,
+async fn run_command(
+    node: &MemberContext,
     container: &ContainerName,
     command: String,
 ) -> Result<(), BackupError> {
-    let drivers = node.outside.drivers();
+    let drivers = &node.outside.drivers;
     let cluster = node.cluster();
     let argv = ["/bin/sh".to_owned(), "-c".to_owned(), command];
-    let ended = drivers.containers().exec(container, &argv, node.timings.backup_command_deadline).await;
+    let ended = drivers.containers.exec(container, &argv, node.timings.backup_command_deadline).await;
     let ended = ended.map_err(BackupError::Command)?;
     if ended.code == 0 {
         return Ok(());
     }
     // Every viewer sees the reason. The last line mostly has the cause, and no more is kept.
-    let output = redactor_of(&cluster, drivers.seal(), &container.alloc).last_line(&ended);
+    let output = redactor_of(&cluster, &*drivers.seal, &container.alloc).last_line(&ended);
     Err(BackupError::CommandFailed { code: ended.code, output })
 }
 
-async fn require_all<O: NodeDrivers>(
-    node: &MemberContext<O>,
+async fn require_all(
+    node: &MemberContext,
     mounts: &BTreeMap<VolumeId, MountedVolume>,
 ) -> Result<(), BackupError> {
     for id in mounts.keys() {

@@ -1,8 +1,6 @@
 //! Sends a request to the cloud provider.
 
-use mill_drivers::cloud::Cloud as _;
 use mill_drivers::error_chain;
-use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
 use mill_volume::{CloudOperation, ErrorKind, OperationError, OperationResult, Reply};
 use tracing::info;
 
@@ -10,13 +8,10 @@ use super::failed;
 use crate::account::account;
 use crate::member::MemberContext;
 
-pub(super) async fn execute<O: NodeDrivers>(
-    node: &MemberContext<O>,
-    operation: CloudOperation,
-) -> OperationResult {
-    let drivers = node.outside.drivers();
-    let account = account(&node.cluster(), drivers.seal()).map_err(failed)?;
-    let cloud = drivers.cloud();
+pub(super) async fn execute(node: &MemberContext, operation: CloudOperation) -> OperationResult {
+    let drivers = &node.outside.drivers;
+    let account = account(&node.cluster(), &*drivers.seal).map_err(failed)?;
+    let cloud = &*drivers.cloud;
     let answer = match operation {
         CloudOperation::FindByName(name) => {
             cloud.volumes(&account, Some(&name)).await.map(|mut found| Reply::Listing(found.pop()))

@@ -14,7 +14,6 @@ mod writers;
 use std::sync::Arc;
 
 use mill_api::backups::SHARE_DIRECTORY;
-use mill_drivers::node_drivers::NodeDrivers;
 use mill_drivers::store::StoreError;
 use mill_drivers::{NamedLocks, error_chain};
 use mill_volume::{ErrorKind, Operation, OperationError, OperationResult, Reply};
@@ -33,15 +32,15 @@ pub(in crate::volumes) struct SharedLimits {
 
 /// The values that an activity keeps from one operation to the next. Dropping them closes connections, removes temporary copies and
 /// resumes containers.
-pub(in crate::volumes) struct Resources<O: NodeDrivers> {
+pub(in crate::volumes) struct Resources {
     connection: Option<Box<Connection>>,
     reception: receive::Reception,
     syncs: sync::Syncs,
     backup: backup::Backup,
-    writers: writers::Writers<O>,
+    writers: writers::Writers,
 }
 
-impl<O: NodeDrivers> Resources<O> {
+impl Resources {
     pub(super) fn new(connection: Option<Box<Connection>>) -> Box<Self> {
         Box::new(Self {
             connection,
@@ -53,10 +52,10 @@ impl<O: NodeDrivers> Resources<O> {
     }
 }
 
-pub(super) async fn execute<O: NodeDrivers>(
-    JobContext { node, log }: &JobContext<O>,
+pub(super) async fn execute(
+    JobContext { node, log }: &JobContext,
     SharedLimits { slots, pauses }: &SharedLimits,
-    resources: &mut Resources<O>,
+    resources: &mut Resources,
     operation: Operation,
 ) -> OperationResult {
     match operation {

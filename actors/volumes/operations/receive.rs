@@ -6,10 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use mill_control::backups::History;
-use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
 use mill_drivers::store::{StoreError, StoreTask};
 use mill_drivers::tree::mirror::{Mirror, Original};
-use mill_drivers::volumes::{NewCopy, Volumes as _};
+use mill_drivers::volumes::NewCopy;
 use mill_drivers::{error_chain, off_thread};
 use mill_model::backup::find;
 use mill_model::{Bytes, NodeId, Timestamp, TransferId, VolumeId};
@@ -41,14 +40,14 @@ struct Session {
 }
 
 impl Reception {
-    pub(super) async fn execute<O: NodeDrivers>(
+    pub(super) async fn execute(
         &mut self,
-        node: &MemberContext<O>,
+        node: &MemberContext,
         id: TransferId,
         operation: TransferOperation,
     ) -> OperationResult {
         let progress = &node.channels.volumes;
-        let volumes = node.outside.drivers().volumes();
+        let volumes = &*node.outside.drivers.volumes;
         let mut counter =
             || Arc::clone(self.bytes.get_or_insert_with(|| progress.begin_transfer(id).unwrap_or_default()));
         match operation {
@@ -83,13 +82,13 @@ impl Reception {
 }
 
 impl Session {
-    async fn open<O: NodeDrivers>(
-        node: &MemberContext<O>,
+    async fn open(
+        node: &MemberContext,
         volume: VolumeId,
         from: NodeId,
         copy: NewCopy,
     ) -> Result<Self, OperationError> {
-        let directory = node.outside.drivers().volumes().stage(&volume, copy).await.map_err(failed)?;
+        let directory = node.outside.drivers.volumes.stage(&volume, copy).await.map_err(failed)?;
         let channel = node.peers.bulk_to(from).map_err(OperationError::unavailable)?;
         let (requests, stream) = mpsc::channel(1);
         let answer = TransfersClient::new(channel).mirror(ReceiverStream::new(stream)).await;
@@ -147,24 +146,24 @@ pub(super) async fn inventory(directory: PathBuf) -> io::Result<Vec<Vec<u8>>> {
     }
 }
 
-async fn find_backups<O: NodeDrivers>(node: &MemberContext<O>, named: &str) -> OperationResult {
-    let drivers = node.outside.drivers();
+async fn find_backups(node: &MemberContext, named: &str) -> OperationResult {
+    let drivers = &node.outside.drivers;
     let cluster = node.cluster();
-    let store = OpenStore::of(&cluster, drivers.stores(), drivers.seal()).map_err(failed)?;
+    let store = OpenStore::of(&cluster, &drivers.stores, &*drivers.seal).map_err(failed)?;
     let all = store.list().await.map_err(store_failed)?.snapshots;
     let set = find(&all, named).and_then(|found| History::new(&cluster, &all).set(found)).unwrap_or_default();
     Ok(Reply::Backups(set.iter().filter_map(|it| Some((it.volume()?.id.clone(), it.id.clone()))).collect()))
 }
 
 /// Reads a backup, and returns the size of its data.
-async fn read<O: NodeDrivers>(
-    node: &MemberContext<O>,
+async fn read(
+    node: &MemberContext,
     volume: &VolumeId,
     task: StoreTask,
     bytes: Arc<AtomicU64>,
 ) -> Result<Bytes, OperationError> {
-    let drivers = node.outside.drivers();
-    let store = OpenStore::of(&node.cluster(), drivers.stores(), drivers.seal()).map_err(failed)?;
+    let drivers = &node.outside.drivers;
+    let store = OpenStore::of(&node.cluster(), &drivers.stores, &*drivers.seal).map_err(failed)?;
     match store.run(task, bytes).await {
         Ok(answer) => Ok(answer.data_bytes),
         Err(error @ StoreError::Full { .. }) => Err(full(volume, &error)),

@@ -1,8 +1,6 @@
 //! Sends the data of a volume to the node that it moves to.
 
-use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
 use mill_drivers::tree::mirror::Original;
-use mill_drivers::volumes::{StandbyCopies as _, Volumes as _};
 use mill_drivers::{error_chain, off_thread};
 use mill_model::{Timestamp, VolumeId};
 use mill_rpc::v1::mirror_request::Kind;
@@ -15,8 +13,8 @@ use crate::member::MemberContext;
 use crate::volumes::Connection;
 use crate::volumes::service::Streams;
 
-pub(super) async fn execute<O: NodeDrivers>(
-    node: &MemberContext<O>,
+pub(super) async fn execute(
+    node: &MemberContext,
     id: &VolumeId,
     stamp: Option<Timestamp>,
     was_synced: bool,
@@ -37,8 +35,8 @@ pub(super) async fn execute<O: NodeDrivers>(
     }
 }
 
-async fn serve<O: NodeDrivers>(
-    node: &MemberContext<O>,
+async fn serve(
+    node: &MemberContext,
     id: &VolumeId,
     stamp: Option<Timestamp>,
     was_synced: bool,
@@ -48,7 +46,7 @@ async fn serve<O: NodeDrivers>(
         Status::failed_precondition(format!("{} can't read {id}: {}", node.identity.name, error_chain(error)))
     };
     storage::require(node, id).await.map_err(|error| failed(&error))?;
-    let volumes = node.outside.drivers().volumes();
+    let volumes = &*node.outside.drivers.volumes;
     let opened =
         if was_synced { volumes.open_for_sync(id, stamp, true).await } else { volumes.open(id, stamp).await };
     let mounted = opened.map_err(|error| failed(&error))?;

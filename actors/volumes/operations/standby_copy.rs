@@ -2,8 +2,7 @@
 
 use std::io;
 
-use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
-use mill_drivers::volumes::{StandbyCopies as _, StandbyCopy};
+use mill_drivers::volumes::StandbyCopy;
 use mill_drivers::{error_chain, off_thread};
 use mill_model::VolumeId;
 use mill_rpc::v1::standby_request::Kind as Request;
@@ -18,8 +17,8 @@ use crate::volumes::Connection;
 use crate::volumes::service::Streams;
 
 /// `start` has the copy and the serial of the first sync.
-pub(super) async fn keep<O: NodeDrivers>(
-    node: &MemberContext<O>,
+pub(super) async fn keep(
+    node: &MemberContext,
     id: &VolumeId,
     start: (StandbyTarget, u64),
     connection: Option<Box<Connection>>,
@@ -37,8 +36,8 @@ pub(super) async fn keep<O: NodeDrivers>(
     }
 }
 
-async fn serve<O: NodeDrivers>(
-    node: &MemberContext<O>,
+async fn serve(
+    node: &MemberContext,
     id: &VolumeId,
     (StandbyTarget { copy, committed }, mut serial): (StandbyTarget, u64),
     Streams { requests, answers, .. }: &mut Streams<StandbyRequest, StandbyResponse>,
@@ -54,7 +53,7 @@ async fn serve<O: NodeDrivers>(
         let sent = answers.send(Ok(StandbyResponse { kind: Some(kind) })).await;
         sent.map_err(|_| Status::cancelled("the caller has disconnected"))
     };
-    let volumes = node.outside.drivers().volumes();
+    let volumes = &*node.outside.drivers.volumes;
     let mut standby = volumes.open_standby(id, copy, committed).await.map_err(|error| failed(&error))?;
     for part in inventory(standby.data().to_owned()).await.map_err(|error| failed(&error))? {
         answer(Answer::Inventory(part.into())).await?;

@@ -3,10 +3,7 @@
 use std::path::PathBuf;
 
 use mill_drivers::bind_source::BindSource;
-use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
-use mill_drivers::volumes::{
-    MountedVolume, ReplacedCopies as _, StandbyCopies as _, VolumeError, Volumes as _,
-};
+use mill_drivers::volumes::{MountedVolume, VolumeError};
 use mill_fsm::Cluster;
 use mill_model::{Timestamp, VolumeId};
 use mill_volume::{OperationResult, Reply, StandbyTarget, StorageOperation};
@@ -16,12 +13,12 @@ use super::failed;
 use crate::member::MemberContext;
 use crate::volumes::require_data;
 
-pub(super) async fn execute<O: NodeDrivers>(
-    node: &MemberContext<O>,
+pub(super) async fn execute(
+    node: &MemberContext,
     id: &VolumeId,
     operation: StorageOperation,
 ) -> OperationResult {
-    let volumes = node.outside.drivers().volumes();
+    let volumes = &*node.outside.drivers.volumes;
     let phase = operation.phase();
     let changed = match operation {
         StorageOperation::Create { stamp, size } => volumes.mount(id, stamp, size).await.map(drop),
@@ -65,21 +62,18 @@ pub(super) async fn execute<O: NodeDrivers>(
 }
 
 /// Fails if the volume is missing. A copy calls it again before it counts, because the data may vanish while it is read.
-pub(super) async fn require<O: NodeDrivers>(
-    node: &MemberContext<O>,
-    id: &VolumeId,
-) -> Result<(), VolumeError> {
-    require_data(node.outside.drivers().volumes(), &node.cluster(), id).await
+pub(super) async fn require(node: &MemberContext, id: &VolumeId) -> Result<(), VolumeError> {
+    require_data(&*node.outside.drivers.volumes, &node.cluster(), id).await
 }
 
 /// Opens a volume or a directory to read it.
-pub(super) async fn open<O: NodeDrivers>(
-    node: &MemberContext<O>,
+pub(super) async fn open(
+    node: &MemberContext,
     id: &VolumeId,
     stamp: Option<Timestamp>,
 ) -> Result<MountedVolume, VolumeError> {
     require(node, id).await?;
-    let volumes = node.outside.drivers().volumes();
+    let volumes = &*node.outside.drivers.volumes;
     let cluster = node.cluster();
     match bind_source(node, &cluster, id) {
         Some(source) => volumes.open_directory(id, stamp, source).await,
@@ -89,12 +83,8 @@ pub(super) async fn open<O: NodeDrivers>(
 }
 
 /// The copy for a directory that the project has stopped mounting waits for the next container that uses it.
-async fn install<O: NodeDrivers>(
-    node: &MemberContext<O>,
-    id: &VolumeId,
-    stamp: Option<Timestamp>,
-) -> Result<(), VolumeError> {
-    let volumes = node.outside.drivers().volumes();
+async fn install(node: &MemberContext, id: &VolumeId, stamp: Option<Timestamp>) -> Result<(), VolumeError> {
+    let volumes = &*node.outside.drivers.volumes;
     let cluster = node.cluster();
     match bind_source(node, &cluster, id) {
         Some(source) => volumes.install_directory(id, stamp, source).await,
@@ -103,7 +93,7 @@ async fn install<O: NodeDrivers>(
     }
 }
 
-fn bind_source<O>(node: &MemberContext<O>, cluster: &Cluster, id: &VolumeId) -> Option<BindSource> {
+fn bind_source(node: &MemberContext, cluster: &Cluster, id: &VolumeId) -> Option<BindSource> {
     Some(BindSource {
         mount: cluster.directory_owner(id)?.1.clone(),
         roots: node.settings.offer.mounts.clone(),

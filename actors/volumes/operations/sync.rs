@@ -6,9 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::future::try_join_all;
-use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
 use mill_drivers::tree::mirror::{ChangeLog, CopyIndex, Original};
-use mill_drivers::volumes::{MountedVolume, StandbyCopies as _};
+use mill_drivers::volumes::MountedVolume;
 use mill_drivers::{error_chain, off_thread};
 use mill_model::{Bytes, NodeId, Timestamp, TransferId, VolumeId};
 use mill_rpc::v1::standby_request::Kind as Request;
@@ -52,9 +51,9 @@ struct Link {
 }
 
 impl Syncs {
-    pub(super) async fn execute<O: NodeDrivers>(
+    pub(super) async fn execute(
         &mut self,
-        node: &MemberContext<O>,
+        node: &MemberContext,
         operation: SyncOperation,
         are_paused: bool,
     ) -> OperationResult {
@@ -62,7 +61,7 @@ impl Syncs {
             SyncOperation::Check(volumes) => {
                 for (id, stamp) in volumes {
                     storage::require(node, &id).await.map_err(|error| unreadable(&id, &error))?;
-                    let opened = node.outside.drivers().volumes().open_for_sync(&id, stamp, true).await;
+                    let opened = node.outside.drivers.volumes.open_for_sync(&id, stamp, true).await;
                     opened.map_err(|error| unreadable(&id, &error))?;
                 }
             }
@@ -109,8 +108,8 @@ impl Syncs {
 }
 
 impl SyncedVolume {
-    async fn connect<O: NodeDrivers>(
-        node: &MemberContext<O>,
+    async fn connect(
+        node: &MemberContext,
         (id, stamp): (VolumeId, Option<Timestamp>),
         was_synced: bool,
         to: NodeId,
@@ -130,28 +129,27 @@ impl SyncedVolume {
         Ok(Self { was_synced: true, open: Some((original, mounted)), ..volume })
     }
 
-    async fn take_files<O: NodeDrivers>(
+    async fn take_files(
         &mut self,
-        node: &MemberContext<O>,
+        node: &MemberContext,
     ) -> Result<(Original, MountedVolume), OperationError> {
         if let Some(open) = self.open.take() {
             return Ok(open);
         }
-        let mounted =
-            node.outside.drivers().volumes().open_for_sync(&self.id, self.stamp, self.was_synced).await;
+        let mounted = node.outside.drivers.volumes.open_for_sync(&self.id, self.stamp, self.was_synced).await;
         let mounted = mounted.map_err(|error| unreadable(&self.id, &error))?;
         let original = Original::reopen(&mounted.path, std::mem::take(&mut self.index));
         Ok((original.map_err(|error| unreadable(&self.id, &error))?, mounted))
     }
 
-    async fn pass<O: NodeDrivers>(
+    async fn pass(
         &mut self,
-        node: &MemberContext<O>,
+        node: &MemberContext,
         is_last: bool,
         bytes: &AtomicU64,
     ) -> Result<(), OperationError> {
         let (mut original, mounted) = self.take_files(node).await?;
-        let log = is_last.then(|| node.outside.drivers().volumes().temporary_log()).transpose();
+        let log = is_last.then(|| node.outside.drivers.volumes.temporary_log()).transpose();
         let mut log = log.map_err(|error| unreadable(&self.id, &error))?;
         let clones = mounted.path.parent().filter(|_| is_last).map(Path::to_owned);
         let mut begins = Some((node.now(), clones));

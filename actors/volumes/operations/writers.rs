@@ -6,8 +6,6 @@ use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
 use mill_drivers::containers::{ContainerError, Containers, State};
-use mill_drivers::node_drivers::{Drivers, NodeDrivers};
-use mill_drivers::volumes::Volumes as _;
 use mill_drivers::{NamedLocks, error_chain};
 use mill_model::{AllocId, ContainerName};
 use mill_volume::{OperationError, OperationResult, Reply, WriterOperation};
@@ -20,14 +18,15 @@ use super::failed;
 use crate::member::MemberContext;
 
 /// The resources of one pause.
-pub(super) struct Writers<O: NodeDrivers> {
+#[derive(Default)]
+pub(super) struct Writers {
     locks: Vec<OwnedMutexGuard<()>>,
-    frozen: Option<Frozen<<O::Drivers as Drivers>::Containers>>,
+    frozen: Option<Frozen>,
 }
 
 /// Containers that are resumed when this value is dropped, at the latest.
-struct Frozen<C: Containers> {
-    containers: C,
+struct Frozen {
+    containers: Arc<dyn Containers>,
     names: Vec<ContainerName>,
     since: Instant,
     /// Pause before a runtime that doesn't answer is asked again.
@@ -41,38 +40,32 @@ struct PauseGuard {
     _pause: watch::Receiver<()>,
 }
 
-impl<O: NodeDrivers> Default for Writers<O> {
-    fn default() -> Self {
-        Self { locks: vec![], frozen: None }
-    }
-}
-
-impl<O: NodeDrivers> Writers<O> {
+impl Writers {
     pub(super) fn are_paused(&self) -> bool {
         self.frozen.as_ref().is_some_and(|frozen| !frozen.names.is_empty())
     }
 
     pub(super) async fn execute(
         &mut self,
-        node: &MemberContext<O>,
+        node: &MemberContext,
         locks: &NamedLocks,
         operation: WriterOperation,
     ) -> OperationResult {
-        let drivers = node.outside.drivers();
+        let drivers = &node.outside.drivers;
         match operation {
             WriterOperation::CountStarts(volumes) => {
-                Ok(Reply::Starts(volumes.iter().map(|id| drivers.volumes().writer_starts(id)).sum()))
+                Ok(Reply::Starts(volumes.iter().map(|id| drivers.volumes.writer_starts(id)).sum()))
             }
             WriterOperation::ListRunning(allocs) => {
                 // All activities lock in the same order, so they can't block each other for ever.
                 for alloc in &allocs {
                     self.locks.push(locks.take(alloc.as_str()).await);
                 }
-                list_running(drivers.containers(), &allocs).await.map(Reply::Containers).map_err(not_paused)
+                list_running(&*drivers.containers, &allocs).await.map(Reply::Containers).map_err(not_paused)
             }
             WriterOperation::Freeze(names) => {
                 let frozen = Frozen {
-                    containers: drivers.containers().clone(),
+                    containers: drivers.containers.clone(),
                     names,
                     since: Instant::now(),
                     retry_after: node.timings.leader_round,
@@ -93,7 +86,7 @@ impl<O: NodeDrivers> Writers<O> {
     }
 }
 
-impl<C: Containers> Frozen<C> {
+impl Frozen {
     async fn pause(self) -> Result<Self, ContainerError> {
         let results = join_all(self.names.iter().map(|name| self.containers.pause(name))).await;
         results.into_iter().collect::<Result<(), _>>().map(|()| self)
@@ -111,7 +104,7 @@ impl<C: Containers> Frozen<C> {
     }
 }
 
-impl<C: Containers> Drop for Frozen<C> {
+impl Drop for Frozen {
     fn drop(&mut self) {
         // Without a runtime the daemon is ending. The next one resumes them when it lists them.
         let Ok(runtime) = Handle::try_current() else { return };
@@ -132,7 +125,7 @@ impl<C: Containers> Drop for Frozen<C> {
 }
 
 async fn list_running(
-    containers: &impl Containers,
+    containers: &dyn Containers,
     allocs: &BTreeSet<AllocId>,
 ) -> Result<Vec<ContainerName>, ContainerError> {
     let found = try_join_all(allocs.iter().map(|alloc| containers.list(alloc))).await?.into_iter().flatten();

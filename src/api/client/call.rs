@@ -1,6 +1,7 @@
 //! One request and its answer.
 
 use bytes::{Bytes, BytesMut};
+use futures::future::BoxFuture;
 use http::header::{
     ACCEPT, AUTHORIZATION, CONNECTION, CONTENT_TYPE, HOST, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY,
     SEC_WEBSOCKET_PROTOCOL, SEC_WEBSOCKET_VERSION, UPGRADE, USER_AGENT,
@@ -66,7 +67,16 @@ impl<'a> Request<'a> {
 /// The body of a successful answer, still to be read. The sender holds the connection open.
 ///
 /// A node that starts, or hears of no leader, has nothing to say: the others may.
-pub(super) async fn open(
+pub(super) fn open<'a>(
+    transport: &'a Transport,
+    timings: &'a Timings,
+    request: &'a Request<'_>,
+) -> BoxFuture<'a, Result<(Sender, Incoming), ClientError>> {
+    // Boxed for the same reason as `Api::send`.
+    Box::pin(ask_nodes_in_turn(transport, timings, request))
+}
+
+async fn ask_nodes_in_turn(
     transport: &Transport,
     timings: &Timings,
     request: &Request<'_>,
@@ -93,7 +103,16 @@ pub(super) async fn open(
 }
 
 /// A connection that became a WebSocket's (RFC 6455 §4.1).
-pub(super) async fn upgrade(
+pub(super) fn upgrade<'a>(
+    transport: &'a Transport,
+    timings: &'a Timings,
+    path: &'a str,
+    protocol: &'static str,
+) -> BoxFuture<'a, Result<Upgraded, ClientError>> {
+    Box::pin(handshake(transport, timings, path, protocol))
+}
+
+async fn handshake(
     transport: &Transport,
     timings: &Timings,
     path: &str,

@@ -23,6 +23,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use http::{HeaderName, HeaderValue};
 use mill_model::{NodeName, Timings};
 use tokio::time::{Instant, sleep};
@@ -229,7 +230,22 @@ impl Api {
         EventStream::open(Arc::clone(&self.transport), Arc::clone(&self.timings), path, last_id).await
     }
 
-    async fn send(&self, route: &Route, mut path: String, body: Vec<u8>) -> Result<Bytes, ClientError> {
+    /// The future is boxed so that the HTTP client is compiled here, and not in each crate that calls a route.
+    fn send<'a>(
+        &'a self,
+        route: &'a Route,
+        path: String,
+        body: Vec<u8>,
+    ) -> BoxFuture<'a, Result<Bytes, ClientError>> {
+        Box::pin(self.send_request(route, path, body))
+    }
+
+    async fn send_request(
+        &self,
+        route: &Route,
+        mut path: String,
+        body: Vec<u8>,
+    ) -> Result<Bytes, ClientError> {
         if let Some(node) = self.node.as_ref().filter(|_| route.answerer == Answerer::Named) {
             path = with_word(&path, &format!("node={node}"));
         }

@@ -6,6 +6,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::{BodyExt as _, Limited};
@@ -119,6 +120,7 @@ impl AcmeClient {
     }
 }
 
+#[async_trait]
 impl Acme for AcmeClient {
     async fn register(
         &self,

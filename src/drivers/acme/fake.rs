@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use async_trait::async_trait;
 use mill_model::{Issuer, SecretBox, Timestamp};
 
 use super::{Acme, AcmeError, CertificateRequest, NewAccount, NewCertificate, RenewalWindow};
@@ -58,6 +59,7 @@ impl FakeAcme {
     }
 }
 
+#[async_trait]
 impl Acme for FakeAcme {
     async fn register(
         &self,

@@ -10,10 +10,10 @@ mod dns;
 mod fake;
 mod revoke;
 
-use std::future::Future;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use mill_model::{Issuer, SecretBox, Timestamp};
 use thiserror::Error;
 
@@ -21,37 +21,33 @@ pub use client::AcmeClient;
 pub use dns::{DnsError, check_dns_key};
 pub use fake::FakeAcme;
 
-pub trait Acme: Clone + Send + Sync + 'static {
+#[async_trait]
+pub trait Acme: Send + Sync + 'static {
     /// Creates an account, and with it accepts the server's terms of service. `external_key` is that of the issuer's external account.
-    fn register(
+    async fn register(
         &self,
         issuer: &Issuer,
         external_key: Option<&SecretBox<Vec<u8>>>,
-    ) -> impl Future<Output = Result<NewAccount, AcmeError>> + Send;
+    ) -> Result<NewAccount, AcmeError>;
 
     /// Orders a certificate for a host. The server asks the host for the answer to its challenge meanwhile.
-    fn order(
+    async fn order(
         &self,
         issuer: &Issuer,
         credentials: &SecretBox<Vec<u8>>,
         request: CertificateRequest<'_>,
-    ) -> impl Future<Output = Result<NewCertificate, AcmeError>> + Send;
+    ) -> Result<NewCertificate, AcmeError>;
 
     /// Has the first certificate of a chain revoked, because its key is compromised. That key signs the request.
-    fn revoke(
-        &self,
-        issuer: &Issuer,
-        chain: &str,
-        key: &SecretBox<Vec<u8>>,
-    ) -> impl Future<Output = Result<(), AcmeError>> + Send;
+    async fn revoke(&self, issuer: &Issuer, chain: &str, key: &SecretBox<Vec<u8>>) -> Result<(), AcmeError>;
 
     /// Asks when the server wants a chain of its own replaced (RFC 9773). `None`: it doesn't tell such things.
-    fn renewal_window(
+    async fn renewal_window(
         &self,
         issuer: &Issuer,
         credentials: &SecretBox<Vec<u8>>,
         chain: &str,
-    ) -> impl Future<Output = Result<Option<RenewalWindow>, AcmeError>> + Send;
+    ) -> Result<Option<RenewalWindow>, AcmeError>;
 }
 
 #[derive(Debug, Clone, Copy)]

@@ -11,6 +11,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use async_trait::async_trait;
+
 use super::{FOLDERS, Registry};
 use crate::files::off_thread;
 
@@ -18,12 +20,13 @@ use crate::files::off_thread;
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The devices that a node offers to the scheduler.
-pub trait Devices: Clone + Send + Sync + 'static {
+#[async_trait]
+pub trait Devices: Send + Sync + 'static {
     /// Returns the devices that were last found, as `KIND=NAME`. Does no I/O.
     fn list(&self) -> Vec<String>;
 
     /// Refreshes the list until it differs from `known`.
-    fn changed(&self, known: &[String]) -> impl Future<Output = ()> + Send;
+    async fn changed(&self, known: &[String]);
 }
 
 /// The real [`Devices`]. Clones share state.
@@ -69,6 +72,7 @@ impl HostDevices {
     }
 }
 
+#[async_trait]
 impl Devices for HostDevices {
     fn list(&self) -> Vec<String> {
         self.last().devices.clone()

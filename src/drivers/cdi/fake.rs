@@ -1,5 +1,6 @@
 //! A list of devices in memory.
 
+use async_trait::async_trait;
 use tokio::sync::watch;
 
 use super::Devices;
@@ -14,6 +15,7 @@ impl FakeDevices {
     }
 }
 
+#[async_trait]
 impl Devices for FakeDevices {
     fn list(&self) -> Vec<String> {
         self.0.borrow().clone()

@@ -9,7 +9,7 @@ use mill_model::Timestamp;
 pub use fake::FakeClock;
 
 /// Source of the current time.
-pub trait Clock: Clone + Send + Sync + 'static {
+pub trait Clock: Send + Sync + 'static {
     /// Now, UTC. May jump: nothing is timed by it.
     fn now(&self) -> Timestamp;
 }

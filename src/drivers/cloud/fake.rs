@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use async_trait::async_trait;
 use mill_model::Bytes;
 use mill_model::cloud::{Server, ServerListing};
 
@@ -53,6 +54,7 @@ impl FakeCloud {
     }
 }
 
+#[async_trait]
 impl Cloud for FakeCloud {
     async fn servers(&self, _: &Account) -> Result<Vec<ServerListing>, CloudError> {
         Ok(self.ready()?.servers.clone())

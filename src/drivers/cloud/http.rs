@@ -3,6 +3,7 @@
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
+use async_trait::async_trait;
 use mill_model::cloud::{ProviderName, Server, ServerListing};
 use mill_model::limits::{PROVIDER_ANSWER_BYTES_MAX, PROVIDER_PAGES_MAX};
 use mill_model::{Bytes, Timings};
@@ -147,6 +148,7 @@ impl HttpCloud {
     }
 }
 
+#[async_trait]
 impl Cloud for HttpCloud {
     async fn servers(&self, account: &Account) -> Result<Vec<ServerListing>, CloudError> {
         let mut all = vec![];

@@ -8,10 +8,10 @@ mod fake;
 mod hetzner;
 mod http;
 
-use std::future::Future;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use mill_model::cloud::{ProviderName, Server, ServerListing};
 use mill_model::{Bytes, SecretBox};
 use thiserror::Error;
@@ -21,41 +21,31 @@ pub use fake::FakeCloud;
 pub use mill_model::cloud::{Change, VolumeListing};
 
 /// The API of a provider.
-pub trait Cloud: Clone + Send + Sync + 'static {
-    fn servers(
-        &self,
-        account: &Account,
-    ) -> impl Future<Output = Result<Vec<ServerListing>, CloudError>> + Send;
+#[async_trait]
+pub trait Cloud: Send + Sync + 'static {
+    async fn servers(&self, account: &Account) -> Result<Vec<ServerListing>, CloudError>;
 
     /// Lists the volumes of this name, or all.
-    fn volumes(
-        &self,
-        account: &Account,
-        name: Option<&str>,
-    ) -> impl Future<Output = Result<Vec<VolumeListing>, CloudError>> + Send;
+    async fn volumes(&self, account: &Account, name: Option<&str>) -> Result<Vec<VolumeListing>, CloudError>;
 
-    fn volume(
-        &self,
-        account: &Account,
-        id: &str,
-    ) -> impl Future<Output = Result<Option<VolumeListing>, CloudError>> + Send;
+    async fn volume(&self, account: &Account, id: &str) -> Result<Option<VolumeListing>, CloudError>;
 
     /// Creates a volume without a file system in the region of a server.
-    fn create(
+    async fn create(
         &self,
         account: &Account,
         name: &str,
         size: Bytes,
         near: &Server,
-    ) -> impl Future<Output = Result<VolumeListing, CloudError>> + Send;
+    ) -> Result<VolumeListing, CloudError>;
 
     /// Returns when the provider says that it is done.
-    fn change(
+    async fn change(
         &self,
         account: &Account,
         volume: &VolumeListing,
         change: Change,
-    ) -> impl Future<Output = Result<(), CloudError>> + Send;
+    ) -> Result<(), CloudError>;
 }
 
 #[derive(Debug, Clone)]

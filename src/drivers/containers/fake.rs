@@ -10,6 +10,8 @@ use std::fs::File;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use async_trait::async_trait;
+use futures::future::BoxFuture;
 use mill_model::{AllocId, Bytes, ContainerName, ExecError, Failure, Millicores, Timestamp};
 use tokio::io::duplex;
 use tokio::sync::{oneshot, watch};
@@ -243,6 +245,7 @@ impl Inner {
     }
 }
 
+#[async_trait]
 impl Containers for FakeContainers {
     fn boot(&self) -> String {
         format!("boot {}", self.state().boots)
@@ -251,7 +254,7 @@ impl Containers for FakeContainers {
     async fn start_when(
         &self,
         launch: &Launch,
-        may: impl Future<Output = Result<(), Failure>> + Send,
+        may: BoxFuture<'_, Result<(), Failure>>,
     ) -> Result<Running, StartError> {
         self.ask("start a task").await?;
         let work = self.state().work;

@@ -7,12 +7,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::fs::File;
-use std::future::Future;
 use std::net::IpAddr;
 use std::num::NonZeroU16;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use async_trait::async_trait;
+use futures::future::BoxFuture;
 use mill_model::spec::defaults::FIXED_RESOURCES;
 use mill_model::{
     AllocId, Bytes, Ceilings, ContainerName, ContainerOptions, Failure, ImageRef, Millicores, Resources,
@@ -47,128 +48,107 @@ pub fn keeps_from_abstract_sockets() -> bool {
 }
 
 /// A node's containers.
-pub trait Containers: Clone + Send + Sync + 'static {
+#[async_trait]
+pub trait Containers: Send + Sync + 'static {
     /// Identifies the machine's present boot: no container outlives it. Empty: it isn't known.
     fn boot(&self) -> String;
 
     /// Returns an error if the runtime doesn't answer within this time.
-    fn probe(&self, within: Duration) -> impl Future<Output = Result<(), ContainerError>> + Send;
+    async fn probe(&self, within: Duration) -> Result<(), ContainerError>;
 
     /// Makes and starts a container. A leftover of the same name is removed first; on an error nothing is left.
-    fn start(&self, launch: &Launch) -> impl Future<Output = Result<Running, StartError>> + Send {
-        self.start_when(launch, std::future::ready(Ok(())))
+    async fn start(&self, launch: &Launch) -> Result<Running, StartError> {
+        self.start_when(launch, Box::pin(std::future::ready(Ok(())))).await
     }
 
     /// The same with a last word: once all is made, and before anything of it runs, `may` says whether it shall.
-    fn start_when(
+    async fn start_when(
         &self,
         launch: &Launch,
-        may: impl Future<Output = Result<(), Failure>> + Send,
-    ) -> impl Future<Output = Result<Running, StartError>> + Send;
+        may: BoxFuture<'_, Result<(), Failure>>,
+    ) -> Result<Running, StartError>;
 
     /// The containers of one alloc, ended ones that weren't removed included.
-    fn list(
-        &self,
-        alloc: &AllocId,
-    ) -> impl Future<Output = Result<Vec<ContainerInfo>, ContainerError>> + Send;
+    async fn list(&self, alloc: &AllocId) -> Result<Vec<ContainerInfo>, ContainerError>;
 
     /// Waits for a container's end, for as long as it takes, also over restarts of the runtime. One that has ended
     /// and wasn't removed answers at once. `NotFound`: it vanished, no exit status is to be had.
-    fn wait(&self, name: &ContainerName) -> impl Future<Output = Result<Exit, ContainerError>> + Send;
+    async fn wait(&self, name: &ContainerName) -> Result<Exit, ContainerError>;
 
     /// Sends a signal to a container's first process. One that has ended already is [`ContainerError::NotFound`].
-    fn signal(
-        &self,
-        name: &ContainerName,
-        signal: Signal,
-    ) -> impl Future<Output = Result<(), ContainerError>> + Send;
+    async fn signal(&self, name: &ContainerName, signal: Signal) -> Result<(), ContainerError>;
 
     /// Limits a container's processor time from now on. Until then it may use more, for a quick start.
-    fn limit_cpu(
-        &self,
-        name: &ContainerName,
-        cpu: Millicores,
-    ) -> impl Future<Output = Result<(), ContainerError>> + Send;
+    async fn limit_cpu(&self, name: &ContainerName, cpu: Millicores) -> Result<(), ContainerError>;
 
     /// Freezes all processes of a container. [`Self::list`] thaws them too, and so does the plane if the daemon dies.
-    fn pause(&self, name: &ContainerName) -> impl Future<Output = Result<(), ContainerError>> + Send;
+    async fn pause(&self, name: &ContainerName) -> Result<(), ContainerError>;
 
     /// Thaws a container. Fails if it isn't frozen.
-    fn resume(&self, name: &ContainerName) -> impl Future<Output = Result<(), ContainerError>> + Send;
+    async fn resume(&self, name: &ContainerName) -> Result<(), ContainerError>;
 
     /// Opens the root directory of a running container, with its mounts.
-    fn open_root(&self, name: &ContainerName) -> impl Future<Output = Result<File, ContainerError>> + Send;
+    async fn open_root(&self, name: &ContainerName) -> Result<File, ContainerError>;
 
     /// Opens the network namespace of a running container.
-    fn open_network(&self, name: &ContainerName)
-    -> impl Future<Output = Result<File, ContainerError>> + Send;
+    async fn open_network(&self, name: &ContainerName) -> Result<File, ContainerError>;
 
     /// Returns the signal that asks this container to stop: the launch's signal, else the image's, else SIGTERM.
-    fn stop_signal(
-        &self,
-        name: &ContainerName,
-    ) -> impl Future<Output = Result<Signal, ContainerError>> + Send;
+    async fn stop_signal(&self, name: &ContainerName) -> Result<Signal, ContainerError>;
 
     /// Runs a program inside a container, as its user and with its environment, and waits for its end; kills it at
     /// the deadline. For health checks: the output is what a message needs, not a stream.
-    fn exec(
+    async fn exec(
         &self,
         name: &ContainerName,
         argv: &[String],
         deadline: Duration,
-    ) -> impl Future<Output = Result<ExecOutcome, ContainerError>> + Send {
-        self.exec_with(name, argv, ExecOverrides::default(), deadline)
+    ) -> Result<ExecOutcome, ContainerError> {
+        self.exec_with(name, argv, ExecOverrides::default(), deadline).await
     }
 
     /// The same with another user, further variables or another working directory.
-    fn exec_with(
+    async fn exec_with(
         &self,
         name: &ContainerName,
         argv: &[String],
         overrides: ExecOverrides,
         deadline: Duration,
-    ) -> impl Future<Output = Result<ExecOutcome, ContainerError>> + Send;
+    ) -> Result<ExecOutcome, ContainerError>;
 
     /// Runs a program inside a container, as its user and with its environment, its streams in the caller's hands. It
     /// ends when the [`ExecSession`] is dropped, and when this process does. Answers when it was executed.
-    fn attach(
-        &self,
-        name: &ContainerName,
-        wanted: &ExecRequest,
-    ) -> impl Future<Output = Result<ExecSession, ContainerError>> + Send;
+    async fn attach(&self, name: &ContainerName, wanted: &ExecRequest)
+    -> Result<ExecSession, ContainerError>;
 
     /// Opens the standard input of a container with the option `stdin`. The session has no output, and ends with 0 when the input is
     /// closed or the container ends. Dropping the session leaves the input open.
-    fn open_input(
-        &self,
-        name: &ContainerName,
-    ) -> impl Future<Output = Result<ExecSession, ContainerError>> + Send;
+    async fn open_input(&self, name: &ContainerName) -> Result<ExecSession, ContainerError>;
 
     /// Returns the current resource use of each container, including ended ones that weren't removed. One query
     /// covers all containers and is cheap enough to run every few seconds.
-    fn usage(&self) -> impl Future<Output = Result<BTreeMap<ContainerName, Usage>, ContainerError>> + Send;
+    async fn usage(&self) -> Result<BTreeMap<ContainerName, Usage>, ContainerError>;
 
     /// Returns the disk space that each container takes outside of its mounts. It is some seconds old, and older for
     /// containers with millions of files.
-    fn disk_use(&self) -> impl Future<Output = BTreeMap<ContainerName, Bytes>> + Send;
+    async fn disk_use(&self) -> BTreeMap<ContainerName, Bytes>;
 
     /// Removes a container and all that belongs to it: kills it if need be. None there is as good.
-    fn remove(&self, name: &ContainerName) -> impl Future<Output = Result<(), ContainerError>> + Send;
+    async fn remove(&self, name: &ContainerName) -> Result<(), ContainerError>;
 
     /// Returns the port mappings with which containers were started, including ended ones that weren't removed.
     /// Containers that were started without a mapping and those that are about to start are not included.
-    fn mapped(&self)
-    -> impl Future<Output = Result<BTreeMap<ContainerName, Mapping>, ContainerError>> + Send;
+    async fn mapped(&self) -> Result<BTreeMap<ContainerName, Mapping>, ContainerError>;
 
     /// Tells running containers of the node's present name servers, unless they ask the cluster's, which knows them.
-    fn follow_resolvers(&self) -> impl Future<Output = Result<(), ContainerError>> + Send;
+    async fn follow_resolvers(&self) -> Result<(), ContainerError>;
 
     /// Finds everything that belongs to Mill's containers other than `known`: records, tasks, snapshots, leases,
     /// cgroups, mapped ports. [`Containers::remove`] removes all of it.
-    fn leftovers(
+    async fn leftovers(
         &self,
         known: &BTreeSet<ContainerName>,
-    ) -> impl Future<Output = Result<BTreeSet<ContainerName>, ContainerError>> + Send;
+    ) -> Result<BTreeSet<ContainerName>, ContainerError>;
 }
 
 #[derive(Clone, PartialEq, Eq)]

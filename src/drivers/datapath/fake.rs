@@ -6,6 +6,7 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use async_trait::async_trait;
 use mill_model::container_network::NetworkTable;
 use mill_model::isolation::{IsolationTable, RefusedAttempts};
 use mill_model::ports::ServiceTable;
@@ -105,6 +106,7 @@ impl FakeDatapath {
     }
 }
 
+#[async_trait]
 impl Datapath for FakeDatapath {
     fn mode(&self) -> Mode {
         match self.lock().maps {

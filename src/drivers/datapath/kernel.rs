@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
+use async_trait::async_trait;
 use aya::EbpfLoader;
 use mill_model::container_network::NetworkTable;
 use mill_model::isolation::{IsolationTable, RefusedAttempts};
@@ -208,15 +209,17 @@ impl KernelDatapath {
     ) -> Result<T, DatapathError> {
         let shared = Arc::clone(&self.shared);
         let next = Arc::clone(&shared.queue).lock_owned().await;
-        let work = move || {
+        // Boxed, so that tokio's task code is compiled once for each result type and not for each caller.
+        let work: Box<dyn FnOnce() -> _ + Send> = Box::new(move || {
             let _next = next;
             let _turn = shared.turn.lock().unwrap_or_else(PoisonError::into_inner);
             work(&shared)
-        };
+        });
         tokio::task::spawn_blocking(work).await.unwrap_or(Err(DatapathError::Interrupted))
     }
 }
 
+#[async_trait]
 impl Datapath for KernelDatapath {
     fn mode(&self) -> Mode {
         let unknown = || Mode::Fallback { reason: "it wasn't tried".to_owned() };

@@ -38,7 +38,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::future::Future;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV4};
 use std::num::NonZeroU16;
@@ -46,6 +45,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use mill_model::container_network::NetworkTable;
 use mill_model::isolation::{IsolationTable, RefusedAttempts};
 use mill_model::ports::ServiceTable;
@@ -76,7 +76,8 @@ mod pins;
 mod programs;
 mod reserved;
 
-pub trait Datapath: Clone + Send + Sync + 'static {
+#[async_trait]
+pub trait Datapath: Send + Sync + 'static {
     /// Returns the mode of port mapping. It stays the same for the lifetime of this process.
     fn mode(&self) -> Mode;
 
@@ -88,78 +89,65 @@ pub trait Datapath: Clone + Send + Sync + 'static {
 
     /// Puts right what isn't as it should be for all containers: programs, addresses, reserved ports. Answers what that
     /// was; nothing, if nothing was missing.
-    fn reconcile(&self) -> impl Future<Output = Result<Vec<DatapathRepair>, DatapathError>> + Send;
+    async fn reconcile(&self) -> Result<Vec<DatapathRepair>, DatapathError>;
 
     /// Maps a container's ports from now on. Its cgroup has to be there, and nothing running in it yet, or its entry is
     /// one that was lost.
-    fn put(
-        &self,
-        name: &ContainerName,
-        mapping: &Mapping,
-    ) -> impl Future<Output = Result<(), DatapathError>> + Send;
+    async fn put(&self, name: &ContainerName, mapping: &Mapping) -> Result<(), DatapathError>;
 
     /// Takes a container's entry away. None there is as good.
-    fn remove(&self, name: &ContainerName) -> impl Future<Output = Result<(), DatapathError>> + Send;
+    async fn remove(&self, name: &ContainerName) -> Result<(), DatapathError>;
 
     /// Leads connections to services to these replicas from now on. Nothing happens where the kernel can't.
-    fn serve(&self, table: &ServiceTable) -> impl Future<Output = Result<(), DatapathError>> + Send;
+    async fn serve(&self, table: &ServiceTable) -> Result<(), DatapathError>;
 
     /// Keeps containers from the services that don't allow them. Nothing happens where the kernel can't.
-    fn isolate(&self, table: &IsolationTable) -> impl Future<Output = Result<(), DatapathError>> + Send;
+    async fn isolate(&self, table: &IsolationTable) -> Result<(), DatapathError>;
 
     /// Sets up this node's part of the container network.
-    fn set_network(&self, table: &NetworkTable) -> impl Future<Output = Result<(), DatapathError>> + Send;
+    async fn set_network(&self, table: &NetworkTable) -> Result<(), DatapathError>;
 
     /// Removes this node's part of the container network, with its firewall rules, and turns off the forwarding that it needed.
-    fn remove_network(&self) -> impl Future<Output = Result<(), DatapathError>> + Send;
+    async fn remove_network(&self) -> Result<(), DatapathError>;
 
     /// Connects the network namespace of a container whose first process is `pid`, and whose program hasn't started. Without an
     /// attachment it keeps only its loopback interface. The connection ends with the namespace.
-    fn attach(
+    async fn attach(
         &self,
         name: &ContainerName,
         pid: u32,
         attachment: Option<&Attachment>,
-    ) -> impl Future<Output = Result<(), DatapathError>> + Send;
+    ) -> Result<(), DatapathError>;
 
     /// Closes the TCP connections of attached containers to these peers, and counts them. Port 0 stands for all ports.
-    fn disconnect(
-        &self,
-        peers: &BTreeSet<SocketAddrV4>,
-    ) -> impl Future<Output = Result<usize, DatapathError>> + Send;
+    async fn disconnect(&self, peers: &BTreeSet<SocketAddrV4>) -> Result<usize, DatapathError>;
 
     /// Tries the paths of the container network. `None`: this node has no part in one.
-    fn probe_paths(
-        &self,
-        targets: PathTargets,
-    ) -> impl Future<Output = Result<Option<PathReport>, DatapathError>> + Send;
+    async fn probe_paths(&self, targets: PathTargets) -> Result<Option<PathReport>, DatapathError>;
 
     /// Reads the node's iptables rules, if they deny incoming packets by default.
-    fn input_rules(&self) -> impl Future<Output = Option<InputRules>> + Send;
+    async fn input_rules(&self) -> Option<InputRules>;
 
     /// Reports changes of the node's interfaces and firewall rules, while it has a container network.
     fn network_changes(&self) -> watch::Receiver<()>;
 
     /// Repairs the container network when other programs change it, and at this interval. Returns only if it can't notice changes.
-    fn follow_network(&self, every: Duration) -> impl Future<Output = DatapathError> + Send;
+    async fn follow_network(&self, every: Duration) -> DatapathError;
 
     /// The attempts to reach one of these workloads that the kernel has refused.
-    fn refusals(
-        &self,
-        known: Vec<Workload>,
-    ) -> impl Future<Output = Result<Vec<RefusedAttempts>, DatapathError>> + Send;
+    async fn refusals(&self, known: Vec<Workload>) -> Result<Vec<RefusedAttempts>, DatapathError>;
 
     /// Lets the containers of a Docker Engine reach services, as they come. Returns only if that fails.
-    fn follow_docker(&self) -> impl Future<Output = DatapathError> + Send;
+    async fn follow_docker(&self) -> DatapathError;
 
     /// Keeps [`Datapath::opened`] up to date. Returns only if that fails.
-    fn follow_openings(&self) -> impl Future<Output = DatapathError> + Send;
+    async fn follow_openings(&self) -> DatapathError;
 
     /// The ports that containers have opened without declaring them.
     fn opened(&self) -> watch::Receiver<OpenedPorts>;
 
     /// Every entry there is.
-    fn entries(&self) -> impl Future<Output = Result<BTreeMap<ContainerName, Entry>, DatapathError>> + Send;
+    async fn entries(&self) -> Result<BTreeMap<ContainerName, Entry>, DatapathError>;
 }
 
 /// Undeclared ports that the kernel has mapped, without the containers that have none.

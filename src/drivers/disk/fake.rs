@@ -164,15 +164,13 @@ impl State {
 }
 
 impl Disk for FakeDisk {
-    type Directory = FakeDirectory;
-
-    fn open(&self, path: &Path) -> Result<FakeDirectory, DiskError> {
+    fn open(&self, path: &Path) -> Result<Box<dyn Directory>, DiskError> {
         let mut state = self.state();
         if !state.locked.insert(path.to_owned()) {
             return Err(DiskError::Locked { path: path.to_owned(), holder: None });
         }
         state.folders.entry(path.to_owned()).or_default();
-        Ok(FakeDirectory { disk: self.clone(), path: path.to_owned(), life: state.life })
+        Ok(Box::new(FakeDirectory { disk: self.clone(), path: path.to_owned(), life: state.life }))
     }
 
     fn free(&self, _path: &Path) -> Result<u64, DiskError> {
@@ -183,7 +181,7 @@ impl Disk for FakeDisk {
 
 /// An open directory of the fake disk.
 #[derive(Debug)]
-pub struct FakeDirectory {
+struct FakeDirectory {
     disk: FakeDisk,
     path: PathBuf,
     life: u64,

@@ -17,18 +17,15 @@ mod real;
 #[cfg(test)]
 mod tests;
 
-pub use fake::{Crash, FakeDirectory, FakeDisk, Fault, Syncs};
-pub use real::{RealDirectory, RealDisk};
+pub use fake::{Crash, FakeDisk, Fault, Syncs};
+pub use real::RealDisk;
 
-pub trait Disk: Clone + Send + Sync + 'static {
-    /// An open directory.
-    type Directory: Directory;
-
+pub trait Disk: Send + Sync + 'static {
     /// Opens a directory for this process alone and makes it if need be.
     ///
     /// # Errors
     /// [`DiskError::Locked`] when another process has it open; else the disk's.
-    fn open(&self, path: &Path) -> Result<Self::Directory, DiskError>;
+    fn open(&self, path: &Path) -> Result<Box<dyn Directory>, DiskError>;
 
     /// Bytes that can still be written to the file system of a directory.
     ///
@@ -118,10 +115,9 @@ pub trait Directory: Send + 'static {
 }
 
 /// A directory as the log's recovery reads it.
-#[derive(Debug)]
-pub struct LogFiles<'a, D>(pub &'a D);
+pub struct LogFiles<'a>(pub &'a dyn Directory);
 
-impl<D: Directory> Source for LogFiles<'_, D> {
+impl Source for LogFiles<'_> {
     type Error = DiskError;
 
     fn list(&self) -> Result<Vec<FileName>, DiskError> {

@@ -21,14 +21,12 @@ const LOCK: &str = "lock";
 pub struct RealDisk;
 
 impl Disk for RealDisk {
-    type Directory = RealDirectory;
-
-    fn open(&self, path: &Path) -> Result<RealDirectory, DiskError> {
+    fn open(&self, path: &Path) -> Result<Box<dyn Directory>, DiskError> {
         let failed = |source| DiskError::new(Action::Open, path, source);
         DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(failed)?;
         let lock = lock(path)?;
         let handle = File::open(path).map_err(failed)?;
-        Ok(RealDirectory { path: path.to_owned(), handle, files: BTreeMap::new(), _lock: lock })
+        Ok(Box::new(RealDirectory { path: path.to_owned(), handle, files: BTreeMap::new(), _lock: lock }))
     }
 
     fn free(&self, path: &Path) -> Result<u64, DiskError> {
@@ -40,7 +38,7 @@ impl Disk for RealDisk {
 
 /// An open directory of the file system.
 #[derive(Debug)]
-pub struct RealDirectory {
+struct RealDirectory {
     path: PathBuf,
     handle: File,
     files: BTreeMap<String, File>,

@@ -5,7 +5,7 @@ use super::*;
 
 const HERE: &str = "/raft";
 
-fn behaves(disk: &impl Disk, path: &Path) {
+fn behaves(disk: &dyn Disk, path: &Path) {
     let mut directory = disk.open(path).unwrap();
     assert!(matches!(disk.open(path), Err(DiskError::Locked { .. })));
     assert_eq!(directory.list().unwrap(), Vec::<String>::new());
@@ -65,7 +65,7 @@ fn the_real_disk_and_the_fake_one_behave_alike() {
 fn a_locked_directory_names_its_holder() {
     let place = tempfile::tempdir().unwrap();
     let held = RealDisk.open(place.path()).unwrap();
-    let refused = RealDisk.open(place.path()).unwrap_err();
+    let refused = RealDisk.open(place.path()).map(drop).unwrap_err();
     let DiskError::Locked { holder, .. } = &refused else { panic!("{refused:?}") };
     assert_eq!(*holder, Some(std::process::id()));
     assert!(refused.to_string().ends_with(&format!("in use by process {}", std::process::id())));
@@ -83,7 +83,7 @@ fn a_full_disk_and_a_read_only_one_are_told_from_a_broken_one() {
     assert_eq!(sort(Errno::NOSPC).to_string(), "no space left to write /x");
 }
 
-fn written(disk: &FakeDisk) -> FakeDirectory {
+fn written(disk: &FakeDisk) -> Box<dyn Directory> {
     let mut directory = disk.open(Path::new(HERE)).unwrap();
     directory.create("a").unwrap();
     directory.write("a", 0, &[1; 2000]).unwrap();
@@ -191,7 +191,7 @@ fn a_log_on_the_real_disk_reads_back_after_each_batch() {
         }
         drop(directory);
         directory = RealDisk.open(place.path()).unwrap();
-        let Ok(Recovery::Log(log)) = recover(&LogFiles(&directory), limits) else { panic!() };
+        let Ok(Recovery::Log(log)) = recover(&LogFiles(&*directory), limits) else { panic!() };
         assert_eq!((log.snapshot.unwrap().data, log.cut), (b"state".to_vec(), None));
         assert_eq!(log.entries.len() as u64, index - 2);
         writer = log.writer;

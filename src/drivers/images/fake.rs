@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use async_trait::async_trait;
 use mill_model::{Bytes, Digest, ImageRef, Timestamp};
 
 use super::config::sha256;
@@ -129,6 +130,7 @@ fn key(image: &ImageRef) -> String {
     format!("{}/{}:{}", image.registry, image.repository, image.tag.as_deref().unwrap_or_default())
 }
 
+#[async_trait]
 impl Images for FakeImages {
     fn know(&self, logins: Logins) {
         self.state().logins = logins;
@@ -163,7 +165,7 @@ impl Images for FakeImages {
     async fn pull(
         &self,
         image: &ImageRef,
-        progress: impl Fn(Progress) + Send + Sync,
+        progress: &(dyn Fn(Progress) + Send + Sync),
     ) -> Result<(), PullError> {
         let Some(digest) = image.digest.clone() else {
             return Err(PullError::NotPinned { image: image.clone().into() });
@@ -211,14 +213,14 @@ mod tests {
         let web: ImageRef = "web:v1".parse().unwrap();
         let pinned = web.pinned(images.resolve(&web).await.unwrap());
         for _ in 0..2 {
-            images.pull(&pinned, |_| {}).await.unwrap();
+            images.pull(&pinned, &|_| {}).await.unwrap();
         }
         assert_eq!(images.pulls(), 1);
         let digest = pinned.digest.clone().unwrap();
         assert_eq!(images.remove_unused(&[digest.clone()].into()).await.unwrap().images, 0);
         images.forget(&digest);
         images.lose(&web);
-        assert!(matches!(images.pull(&pinned, |_| {}).await, Err(PullError::NoSuchImage { .. })));
-        assert!(matches!(images.pull(&web, |_| {}).await, Err(PullError::NotPinned { .. })));
+        assert!(matches!(images.pull(&pinned, &|_| {}).await, Err(PullError::NoSuchImage { .. })));
+        assert!(matches!(images.pull(&web, &|_| {}).await, Err(PullError::NotPinned { .. })));
     }
 }

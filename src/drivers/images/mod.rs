@@ -5,9 +5,9 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::future::Future;
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use mill_model::{Digest, ImageRef, Timestamp, limits};
@@ -38,7 +38,8 @@ mod registry;
 mod store;
 
 /// A node's images.
-pub trait Images: Clone + Send + Sync + 'static {
+#[async_trait]
+pub trait Images: Send + Sync + 'static {
     /// From now on the node is known so to registries, and to others not at all.
     fn know(&self, logins: Logins);
 
@@ -46,11 +47,11 @@ pub trait Images: Clone + Send + Sync + 'static {
     fn know_cluster(&self, cluster: Arc<dyn ClusterImages>);
 
     /// The digest that a tag means now, without getting the image. A pinned reference answers itself.
-    fn resolve(&self, image: &ImageRef) -> impl Future<Output = Result<Digest, PullError>> + Send;
+    async fn resolve(&self, image: &ImageRef) -> Result<Digest, PullError>;
 
     /// Returns the settings of a pinned image, without getting its layers. An image that is on this node is asked of no
     /// registry.
-    fn config(&self, image: &ImageRef) -> impl Future<Output = Result<ImageConfig, PullError>> + Send;
+    async fn config(&self, image: &ImageRef) -> Result<ImageConfig, PullError>;
 
     /// Pulls a pinned image and makes it ready to start. Returns at once if the image is present. Several calls for
     /// one digest share one pull. A pull stops when no caller waits for it any more, and the next one continues from
@@ -59,24 +60,21 @@ pub trait Images: Clone + Send + Sync + 'static {
     /// `progress` receives the newest numbers, not every change: at once when the image is missing, then at most
     /// every `Timings::pull_shown_every`, and a last time after success. It receives nothing for an image that is
     /// present.
-    fn pull(
+    async fn pull(
         &self,
         image: &ImageRef,
-        progress: impl Fn(Progress) + Send + Sync,
-    ) -> impl Future<Output = Result<(), PullError>> + Send;
+        progress: &(dyn Fn(Progress) + Send + Sync),
+    ) -> Result<(), PullError>;
 
     /// Lists the images that are ready to start.
-    fn list(&self) -> impl Future<Output = Result<Vec<StoredImage>, PullError>> + Send;
+    async fn list(&self) -> Result<Vec<StoredImage>, PullError>;
 
     /// Returns the file system that holds the images. `None` if it can't be seen.
-    fn disk(&self) -> impl Future<Output = Option<Disk>> + Send;
+    async fn disk(&self) -> Option<Disk>;
 
     /// Removes the images that aren't in `keep`, and what belonged only to them. What a container still runs from
     /// stays until the container is removed.
-    fn remove_unused(
-        &self,
-        keep: &BTreeSet<Digest>,
-    ) -> impl Future<Output = Result<GcReport, PullError>> + Send;
+    async fn remove_unused(&self, keep: &BTreeSet<Digest>) -> Result<GcReport, PullError>;
 }
 
 /// The images that were pushed to the cluster, on whichever node they are.

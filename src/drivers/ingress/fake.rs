@@ -6,6 +6,7 @@ use std::num::NonZeroU16;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use async_trait::async_trait;
 use mill_model::ingress::IngressTable;
 use mill_model::ports::Protocol;
 use mill_model::route::NodePort;
@@ -56,6 +57,7 @@ impl FakeIngress {
     }
 }
 
+#[async_trait]
 impl Ingress for FakeIngress {
     async fn ports(&self) -> Vec<PortOutcome> {
         let state = self.0.lock().unwrap_or_else(PoisonError::into_inner);

@@ -10,6 +10,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddrV4};
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use mill_model::ingress::IngressTable;
 use mill_model::ports::Protocol;
 use mill_model::route::NodePort;
@@ -20,15 +21,16 @@ pub use fake::FakeIngress;
 pub use own_certificate::{CheckedCertificate, OwnCertificateError};
 
 /// Serves requests from outside.
-pub trait Ingress: Clone + Send + Sync + 'static {
+#[async_trait]
+pub trait Ingress: Send + Sync + 'static {
     /// Serves a table in place of the one before. What is wrong with one host or port doesn't affect the others.
-    fn serve(&self, table: Arc<IngressTable>) -> impl Future<Output = Result<(), IngressError>> + Send;
+    async fn serve(&self, table: Arc<IngressTable>) -> Result<(), IngressError>;
 
     /// Tries to open the ports of the current table that aren't open, and returns the outcome for all of its ports.
-    fn ports(&self) -> impl Future<Output = Vec<PortOutcome>> + Send;
+    async fn ports(&self) -> Vec<PortOutcome>;
 
     /// Returns when places for visitors have become scarce. [`Self::serve`] fails as long as they are.
-    fn until_crowded(&self) -> impl Future<Output = ()> + Send;
+    async fn until_crowded(&self);
 
     /// Returns the counts of answered requests.
     fn traffic(&self) -> IngressTraffic;

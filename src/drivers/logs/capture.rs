@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::task::JoinHandle;
@@ -30,7 +31,7 @@ const BUFFER_BYTES: usize = 64 << 10;
 const CLAIM_POLL: Duration = Duration::from_millis(2);
 
 /// Captures a pipe into files.
-pub struct FifoCapture {
+pub(super) struct FifoCapture {
     pipe: AsyncFd<Arc<OwnedFd>>,
     /// Away while a go is under way.
     writer: Option<Box<Writer>>,
@@ -107,6 +108,7 @@ impl FifoCapture {
     }
 }
 
+#[async_trait]
 impl Capture for FifoCapture {
     async fn pump(&mut self) -> Result<CopyReport, LogError> {
         loop {

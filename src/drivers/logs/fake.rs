@@ -6,12 +6,16 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use async_trait::async_trait;
 use bytes::Bytes;
 use mill_model::{AllocId, ProjectName, RetainedLog, Timestamp, Workload};
 use tokio::sync::{Notify, mpsc};
 use tokio_util::sync::CancellationToken;
 
-use super::{Capture, Chunk, CopyReport, LogError, Logs, Output, Query, Retention, Runs, Stream, StreamName};
+use super::{
+    Capture, Chunk, CopyReport, LogError, Logs, Output, PipeHandle, Query, Retention, Runs, Stream,
+    StreamName,
+};
 
 /// Logs in memory. Clones share them.
 #[derive(Debug, Clone, Default)]
@@ -42,7 +46,7 @@ struct Inner {
 
 /// A pipe held in memory.
 #[derive(Debug)]
-pub struct FakeHeld {
+struct FakeHeld {
     logs: FakeLogs,
     name: StreamName,
 }
@@ -242,10 +246,8 @@ impl Inner {
     }
 }
 
+#[async_trait]
 impl Logs for FakeLogs {
-    type PipeHandle = FakeHeld;
-    type Capture = FakeCapture;
-
     fn fifo(&self, name: &StreamName) -> PathBuf {
         Path::new("/fake").join(name.to_string())
     }
@@ -264,13 +266,13 @@ impl Logs for FakeLogs {
         Ok(allocs.into_iter().collect())
     }
 
-    async fn hold(&self, name: &StreamName) -> Result<FakeHeld, LogError> {
+    async fn hold(&self, name: &StreamName) -> Result<PipeHandle, LogError> {
         self.answer(self.fifo(name)).await?;
         self.change(|inner| {
             inner.made.insert(name.clone());
             *inner.held.entry(name.clone()).or_default() += 1;
         });
-        Ok(FakeHeld { logs: self.clone(), name: name.clone() })
+        Ok(Box::new(FakeHeld { logs: self.clone(), name: name.clone() }))
     }
 
     async fn release(&self, name: &StreamName) -> Result<(), LogError> {
@@ -281,12 +283,12 @@ impl Logs for FakeLogs {
         Ok(())
     }
 
-    async fn capture(&self, name: &StreamName, fifo: &Path) -> Result<FakeCapture, LogError> {
+    async fn capture(&self, name: &StreamName, fifo: &Path) -> Result<Box<dyn Capture>, LogError> {
         self.answer(fifo.to_owned()).await?;
         let mut free = false;
         self.change(|inner| free = inner.captured.insert(name.clone()));
         match free {
-            true => Ok(FakeCapture { logs: self.clone(), name: name.clone() }),
+            true => Ok(Box::new(FakeCapture { logs: self.clone(), name: name.clone() })),
             false => Err(LogError::Taken { path: fifo.to_owned() }),
         }
     }
@@ -374,6 +376,7 @@ impl Logs for FakeLogs {
     }
 }
 
+#[async_trait]
 impl Capture for FakeCapture {
     async fn pump(&mut self) -> Result<CopyReport, LogError> {
         loop {

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use mill_model::{AllocId, ProjectName, RetainedLog, Timestamp, Workload};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -17,8 +18,11 @@ use super::capture::FifoCapture;
 use super::cursor::RECORD_DELAY;
 use super::layout::{self, Bounds};
 use super::merge::{Batch, Merge};
-use super::pipe::{self, HeldPipe};
-use super::{Chunk, LogError, Logs, Now, Output, Query, Retention, Stream, StreamName, prune, space};
+use super::pipe::{self};
+use super::{
+    Capture, Chunk, LogError, Logs, Now, Output, PipeHandle, Query, Retention, Stream, StreamName, prune,
+    space,
+};
 use crate::files::unless_gone;
 use crate::systemd::FdStore;
 
@@ -92,12 +96,21 @@ impl FileLogs {
         let removed = removed.into_iter().filter_map(|(stream, until)| Some((stream, until?))).collect();
         Ok(Output { chunks, removed, complete, _searching })
     }
+
+    pub(super) async fn open_capture(&self, name: &StreamName, fifo: &Path) -> Result<FifoCapture, LogError> {
+        let directory = layout::directory(&self.root, &name.alloc);
+        let now = Arc::clone(&self.now);
+        let limits = (self.bounds, self.archive.clone());
+        let capture = FifoCapture::open(directory, name.clone(), fifo.to_owned(), limits, now).await?;
+        let (store, label, fifo) = (self.store.clone(), name.to_string(), fifo.to_owned());
+        // Opened once more: the store's must not have the capture's lock, which the next process takes.
+        blocking(move || pipe::open_pipe(&fifo).map(|pipe| store.keep(&label, pipe.as_fd()))).await?;
+        Ok(capture)
+    }
 }
 
+#[async_trait]
 impl Logs for FileLogs {
-    type PipeHandle = HeldPipe;
-    type Capture = FifoCapture;
-
     fn fifo(&self, name: &StreamName) -> PathBuf {
         layout::fifo(&self.root, name)
     }
@@ -112,7 +125,7 @@ impl Logs for FileLogs {
         blocking(move || layout::allocs(&path).map_err(|source| LogError::Read { path, source })).await
     }
 
-    async fn hold(&self, name: &StreamName) -> Result<HeldPipe, LogError> {
+    async fn hold(&self, name: &StreamName) -> Result<PipeHandle, LogError> {
         let directory = layout::directory(&self.root, &name.alloc);
         let fifo = self.fifo(name);
         blocking(move || {
@@ -120,7 +133,7 @@ impl Logs for FileLogs {
             crate::files::create_private_directory(&directory)
                 .map_err(|source| LogError::Make { path: directory, source })?;
             pipe::make(&fifo)?;
-            pipe::hold(&fifo)
+            Ok(Box::new(pipe::hold(&fifo)?) as PipeHandle)
         })
         .await
     }
@@ -130,15 +143,8 @@ impl Logs for FileLogs {
         blocking(move || layout::remove(&path).map_err(|source| LogError::Remove { path, source })).await
     }
 
-    async fn capture(&self, name: &StreamName, fifo: &Path) -> Result<FifoCapture, LogError> {
-        let directory = layout::directory(&self.root, &name.alloc);
-        let now = Arc::clone(&self.now);
-        let limits = (self.bounds, self.archive.clone());
-        let capture = FifoCapture::open(directory, name.clone(), fifo.to_owned(), limits, now).await?;
-        let (store, label, fifo) = (self.store.clone(), name.to_string(), fifo.to_owned());
-        // Opened once more: the store's must not have the capture's lock, which the next process takes.
-        blocking(move || pipe::open_pipe(&fifo).map(|pipe| store.keep(&label, pipe.as_fd()))).await?;
-        Ok(capture)
+    async fn capture(&self, name: &StreamName, fifo: &Path) -> Result<Box<dyn Capture>, LogError> {
+        Ok(Box::new(self.open_capture(name, fifo).await?))
     }
 
     fn keep_only(&self, wanted: &BTreeSet<String>) {
@@ -220,6 +226,7 @@ impl Logs for FileLogs {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, LogError> + Send + 'static,
 ) -> Result<T, LogError> {
+    let work: Box<dyn FnOnce() -> _ + Send> = Box::new(work);
     tokio::task::spawn_blocking(work).await.unwrap_or(Err(LogError::Interrupted))
 }
 

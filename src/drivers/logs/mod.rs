@@ -62,16 +62,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use bytes::Bytes;
 use mill_model::{AllocId, Incarnation, ProjectName, RetainedLog, Timestamp, Workload};
 use thiserror::Error;
 use tokio::sync::mpsc;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-pub use capture::FifoCapture;
 pub use fake::{FakeCapture, FakeLogs};
 pub use files::FileLogs;
-pub use pipe::HeldPipe;
 pub use prune::Retention;
 pub use search::Pattern;
 
@@ -289,80 +288,65 @@ pub enum LogError {
     Interrupted,
 }
 
-/// The output of this node's containers.
-pub trait Logs: Clone + Send + Sync + 'static {
-    /// Handle that keeps a pipe's bytes from being lost.
-    type PipeHandle: Send + Sync + 'static;
-    /// Capture that moves bytes from a pipe into the log.
-    type Capture: Capture;
+/// Holds a pipe open until it is dropped, so that the pipe's bytes aren't lost.
+pub type PipeHandle = Box<dyn Send + Sync>;
 
+/// The output of this node's containers.
+#[async_trait]
+pub trait Logs: Send + Sync + 'static {
     /// Returns the path of a stream's pipe, which may not exist yet.
     fn fifo(&self, name: &StreamName) -> PathBuf;
 
     /// Every pipe that there is: those of runs whose output isn't drained.
-    fn pipes(&self) -> impl Future<Output = Result<Vec<StreamName>, LogError>> + Send;
+    async fn pipes(&self) -> Result<Vec<StreamName>, LogError>;
 
     /// Every alloc that has logs or pipes.
-    fn allocs(&self) -> impl Future<Output = Result<Vec<AllocId>, LogError>> + Send;
+    async fn allocs(&self) -> Result<Vec<AllocId>, LogError>;
 
     /// Makes a stream's pipe, unless it is there already, and holds it open.
-    fn hold(&self, name: &StreamName) -> impl Future<Output = Result<Self::PipeHandle, LogError>> + Send;
+    async fn hold(&self, name: &StreamName) -> Result<PipeHandle, LogError>;
 
     /// Removes a stream's pipe: it is drained. Nothing happens if it is gone.
-    fn release(&self, name: &StreamName) -> impl Future<Output = Result<(), LogError>> + Send;
+    async fn release(&self, name: &StreamName) -> Result<(), LogError>;
 
     /// Begins to capture, or goes on with what an earlier capture left. One capture at a time has a pipe.
-    fn capture(
-        &self,
-        name: &StreamName,
-        fifo: &Path,
-    ) -> impl Future<Output = Result<Self::Capture, LogError>> + Send;
+    async fn capture(&self, name: &StreamName, fifo: &Path) -> Result<Box<dyn Capture>, LogError>;
 
     /// Lets go of the pipes that are held beyond this process's end, but for those of the streams of these names.
     fn keep_only(&self, _wanted: &BTreeSet<String>) {}
 
     /// Reads an alloc's log. An alloc without one has no output.
-    fn read(&self, alloc: &AllocId, query: Query) -> impl Future<Output = Result<Output, LogError>> + Send;
+    async fn read(&self, alloc: &AllocId, query: Query) -> Result<Output, LogError>;
 
     /// Records the service of an alloc that has pipes or logs, so that these are retained.
-    fn set_owner(
-        &self,
-        alloc: &AllocId,
-        workload: &Workload,
-    ) -> impl Future<Output = Result<(), LogError>> + Send;
+    async fn set_owner(&self, alloc: &AllocId, workload: &Workload) -> Result<(), LogError>;
 
     /// Limits each stream of an alloc, before it is captured. With 0, its output is discarded.
-    fn set_size(&self, alloc: &AllocId, bytes: u64) -> impl Future<Output = Result<(), LogError>> + Send;
+    async fn set_size(&self, alloc: &AllocId, bytes: u64) -> Result<(), LogError>;
 
     /// Retains the log of a forgotten alloc, or removes it if it has no owner. Nothing happens if there is none.
-    fn retire(&self, alloc: &AllocId) -> impl Future<Output = Result<(), LogError>> + Send;
+    async fn retire(&self, alloc: &AllocId) -> Result<(), LogError>;
 
     /// Lists the retained logs of a project, or of all.
-    fn retained(
-        &self,
-        project: Option<&ProjectName>,
-    ) -> impl Future<Output = Result<Vec<RetainedLog>, LogError>> + Send;
+    async fn retained(&self, project: Option<&ProjectName>) -> Result<Vec<RetainedLog>, LogError>;
 
     /// Reads a retained log. One that is gone has no output.
-    fn read_retained(
-        &self,
-        log: &RetainedLog,
-        query: Query,
-    ) -> impl Future<Output = Result<Output, LogError>> + Send;
+    async fn read_retained(&self, log: &RetainedLog, query: Query) -> Result<Output, LogError>;
 
     /// Removes the oldest output if its disk is short of space.
-    fn free_space(&self) -> impl Future<Output = Result<(), LogError>> + Send;
+    async fn free_space(&self) -> Result<(), LogError>;
 
     /// Removes the output that isn't to be kept, and lets running containers use the size limit.
-    fn prune(&self, retention: Retention) -> impl Future<Output = Result<(), LogError>> + Send;
+    async fn prune(&self, retention: Retention) -> Result<(), LogError>;
 }
 
 /// A capture under way.
+#[async_trait]
 pub trait Capture: Send + 'static {
     /// Waits for output and moves some of it. May be given up at any time: nothing is lost, and what was moved
     /// meanwhile is part of the next answer.
-    fn pump(&mut self) -> impl Future<Output = Result<CopyReport, LogError>> + Send;
+    async fn pump(&mut self) -> Result<CopyReport, LogError>;
 
     /// Moves what is in the pipe now, until there is nothing more.
-    fn drain(&mut self) -> impl Future<Output = Result<CopyReport, LogError>> + Send;
+    async fn drain(&mut self) -> Result<CopyReport, LogError>;
 }

@@ -19,7 +19,7 @@ const PIPE_BYTES: usize = 256 << 10;
 
 /// A pipe held open, so that what is in it stays when everyone else is gone.
 #[derive(Debug, Clone)]
-pub struct HeldPipe {
+pub(super) struct HeldPipe {
     _pipe: Arc<OwnedFd>,
 }
 

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use mill_model::{AllocId, Incarnation, Timestamp};
 
+use super::capture::FifoCapture;
 use super::layout::Bounds;
 use super::*;
 
@@ -81,7 +82,7 @@ impl Rig {
 struct Running {
     name: StreamName,
     writer: std::fs::File,
-    _held: HeldPipe,
+    _held: PipeHandle,
     capture: FifoCapture,
 }
 
@@ -92,7 +93,7 @@ impl Running {
         let held = logs.hold(&name).await.unwrap();
         let fifo = logs.fifo(&name);
         let writer = std::fs::OpenOptions::new().write(true).open(&fifo).unwrap();
-        let capture = logs.capture(&name, &fifo).await.unwrap();
+        let capture = logs.open_capture(&name, &fifo).await.unwrap();
         Self { name, writer, _held: held, capture }
     }
 
@@ -107,7 +108,7 @@ impl Running {
         let Self { name, writer, _held, capture } = self;
         drop(capture);
         let logs = rig.logs();
-        let capture = logs.capture(&name, &logs.fifo(&name)).await.unwrap();
+        let capture = logs.open_capture(&name, &logs.fifo(&name)).await.unwrap();
         Self { name, writer, _held, capture }
     }
 }

@@ -1,26 +1,19 @@
-//! The real hands of a node, in one.
+//! Creates the drivers that a node uses in production.
 
 use std::path::Path;
 use std::sync::Arc;
 
 use mill_model::Timings;
 
-use crate::acme::AcmeClient;
 use crate::cdi::HostDevices;
 use crate::clock::SystemClock;
 use crate::cloud::HttpCloud;
 use crate::containers::{ContainerError, Runtime, RuntimeConfig};
 use crate::datapath::KernelDatapath;
-use crate::disk::RealDisk;
 use crate::images::{RegistrySettings, Store};
-use crate::logs::FileLogs;
-use crate::mesh::KernelMesh;
-use crate::net::TlsNet;
-use crate::node_drivers::{Drivers, NodeDriverSet};
+use crate::node_drivers::Drivers;
 use crate::notify::NetworkNotifier;
 use crate::probes::NetProbes;
-use crate::process::Starter;
-use crate::random::KernelRandom;
 use crate::records::DiskRecords;
 use crate::seal::ClusterSeal;
 use crate::ship::NetworkShipper;
@@ -28,31 +21,15 @@ use crate::sockets::ProcSockets;
 use crate::store::{self, StoreWorkers};
 use crate::volumes::{self, LocalVolumes, LoopScratch};
 
-/// All real drivers of a node.
-pub type HostNodeDrivers =
-    NodeDriverSet<HostDrivers, RealDisk, KernelRandom, FileLogs, Starter, TlsNet, KernelMesh, AcmeClient>;
-
-/// Drivers that a node uses in production.
-#[derive(Debug, Clone)]
+/// The real drivers, and the two among them that the daemon also uses directly when it starts or halts.
 pub struct HostDrivers {
-    containers: Runtime,
-    devices: HostDevices,
-    images: Store,
-    scratch: LoopScratch,
-    volumes: LocalVolumes,
-    stores: StoreWorkers,
-    cloud: HttpCloud,
-    notifier: NetworkNotifier,
-    shipper: NetworkShipper,
-    sockets: ProcSockets,
-    probes: NetProbes,
-    clock: SystemClock,
-    records: DiskRecords,
-    seal: ClusterSeal,
+    pub drivers: Drivers,
+    pub datapath: KernelDatapath,
+    pub volumes: LocalVolumes,
 }
 
 impl HostDrivers {
-    /// The machine with its data under `data`, its containers at `runtime`, and images from `registries`.
+    /// Creates the real drivers, which keep their data under `data`.
     ///
     /// # Errors
     /// The machine's cgroups can't be used, or nothing can be mounted.
@@ -65,102 +42,29 @@ impl HostDrivers {
     ) -> Result<Self, ContainerError> {
         let containers = Runtime::new(runtime, Arc::clone(timings))?;
         containers.prepare()?;
-        Ok(Self {
-            containers,
-            devices: HostDevices::of_node(),
-            images: Store::new(&runtime.socket, registries, Arc::clone(timings)),
-            scratch: LoopScratch::new(data.join("scratch")),
-            volumes: LocalVolumes::new(data.join(volumes::DIRECTORY), Arc::clone(timings)),
-            stores: StoreWorkers {
-                patience: timings.store_stalled_after,
-                cache: data.join(store::DIRECTORY).join("files"),
-            },
-            cloud: HttpCloud::new(Arc::clone(timings)),
-            notifier: NetworkNotifier { timings: Arc::clone(timings) },
-            shipper: NetworkShipper::new(Arc::clone(timings)),
-            sockets: ProcSockets::with_containers(&runtime.cgroup_parent),
-            probes: NetProbes,
-            clock: SystemClock,
-            records: DiskRecords::new(data.join("allocs")),
-            seal,
-        })
-    }
-}
-
-impl Drivers for HostDrivers {
-    type Containers = Runtime;
-    type Devices = HostDevices;
-    type Images = Store;
-    type Scratch = LoopScratch;
-    type Volumes = LocalVolumes;
-    type Stores = StoreWorkers;
-    type Cloud = HttpCloud;
-    type Notifier = NetworkNotifier;
-    type Shipper = NetworkShipper;
-    type Sockets = ProcSockets;
-    type Probes = NetProbes;
-    type Clock = SystemClock;
-    type Records = DiskRecords;
-    type Datapath = KernelDatapath;
-    type Seal = ClusterSeal;
-
-    fn containers(&self) -> &Runtime {
-        &self.containers
-    }
-
-    fn devices(&self) -> &HostDevices {
-        &self.devices
-    }
-
-    fn images(&self) -> &Store {
-        &self.images
-    }
-
-    fn scratch(&self) -> &LoopScratch {
-        &self.scratch
-    }
-
-    fn volumes(&self) -> &LocalVolumes {
-        &self.volumes
-    }
-
-    fn stores(&self) -> &StoreWorkers {
-        &self.stores
-    }
-
-    fn notifier(&self) -> &NetworkNotifier {
-        &self.notifier
-    }
-
-    fn shipper(&self) -> &NetworkShipper {
-        &self.shipper
-    }
-
-    fn cloud(&self) -> &HttpCloud {
-        &self.cloud
-    }
-
-    fn sockets(&self) -> &ProcSockets {
-        &self.sockets
-    }
-
-    fn probes(&self) -> &NetProbes {
-        &self.probes
-    }
-
-    fn clock(&self) -> &SystemClock {
-        &self.clock
-    }
-
-    fn records(&self) -> &DiskRecords {
-        &self.records
-    }
-
-    fn datapath(&self) -> &KernelDatapath {
-        self.containers.datapath()
-    }
-
-    fn seal(&self) -> &ClusterSeal {
-        &self.seal
+        let stores = StoreWorkers {
+            patience: timings.store_stalled_after,
+            cache: data.join(store::DIRECTORY).join("files"),
+        };
+        let datapath = containers.datapath().clone();
+        let volumes = LocalVolumes::new(data.join(volumes::DIRECTORY), Arc::clone(timings));
+        let drivers = Drivers {
+            datapath: Arc::new(datapath.clone()),
+            containers: Arc::new(containers),
+            devices: Arc::new(HostDevices::of_node()),
+            images: Arc::new(Store::new(&runtime.socket, registries, Arc::clone(timings))),
+            scratch: Arc::new(LoopScratch::new(data.join("scratch"))),
+            volumes: Arc::new(volumes.clone()),
+            stores: Arc::new(stores),
+            cloud: Arc::new(HttpCloud::new(Arc::clone(timings))),
+            notifier: Arc::new(NetworkNotifier { timings: Arc::clone(timings) }),
+            shipper: Arc::new(NetworkShipper::new(Arc::clone(timings))),
+            sockets: Arc::new(ProcSockets::with_containers(&runtime.cgroup_parent)),
+            probes: Arc::new(NetProbes),
+            clock: Arc::new(SystemClock),
+            records: Arc::new(DiskRecords::new(data.join("allocs"))),
+            seal: Arc::new(seal),
+        };
+        Ok(Self { drivers, datapath, volumes })
     }
 }

@@ -6,6 +6,7 @@ use std::num::NonZeroU16;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use async_trait::async_trait;
 use mill_model::{Ipv4Net, MeshPublicKey, mesh};
 
 use super::{
@@ -118,6 +119,7 @@ impl FakeMesh {
     }
 }
 
+#[async_trait]
 impl Mesh for FakeMesh {
     async fn networks(&self) -> Result<Vec<Ipv4Net>, MeshError> {
         Ok(self.lock().used.clone())

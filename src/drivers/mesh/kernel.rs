@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use async_trait::async_trait;
 use mill_model::{IpNet, Ipv4Net, MeshPublicKey};
 use rustix::io::Errno;
 use rustix::net::netlink::GENERIC;
@@ -145,6 +146,7 @@ impl KernelMesh {
     }
 }
 
+#[async_trait]
 impl Mesh for KernelMesh {
     async fn networks(&self) -> Result<Vec<Ipv4Net>, MeshError> {
         let owner = self.links.owner.clone();

@@ -26,7 +26,7 @@ impl MeshKey {
     ///
     /// # Errors
     /// There is no randomness.
-    pub fn make(random: &impl Random) -> Result<Self, MeshError> {
+    pub fn make(random: &dyn Random) -> Result<Self, MeshError> {
         let mut key = SecretBox::new([0; 32]);
         key.with(|bytes| {
             random.fill(bytes)?;
@@ -81,7 +81,7 @@ impl MeshKeys {
     ///
     /// # Errors
     /// The file can't be read or written.
-    pub fn make(&self, random: &impl Random) -> Result<MeshPublicKey, MeshError> {
+    pub fn make(&self, random: &dyn Random) -> Result<MeshPublicKey, MeshError> {
         let (mut keys, key) = (self.all()?, MeshKey::make(random)?);
         let public = key.public();
         keys.push(key);

@@ -26,7 +26,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::future::Future;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::num::NonZeroU16;
@@ -35,6 +34,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use mill_model::container_network::RANGE_PREFIXES;
 use mill_model::{IpNet, Ipv4Net, MeshPublicKey};
 use thiserror::Error;
@@ -59,31 +59,28 @@ mod tunnel;
 /// Routes that a node reports. They are part of the cluster state, and a router may have a million.
 const USED_NETWORKS_MAX: usize = 256;
 
-pub trait Mesh: Clone + Send + Sync + 'static {
+#[async_trait]
+pub trait Mesh: Send + Sync + 'static {
     /// Networks that this machine has addresses in or knows ways to, but for the mesh's own: none of the cluster's may
     /// overlap with them.
-    fn networks(&self) -> impl Future<Output = Result<Vec<Ipv4Net>, MeshError>> + Send;
+    async fn networks(&self) -> Result<Vec<Ipv4Net>, MeshError>;
 
     /// Returns the backend that can carry packets on this machine. Call this only once: a kernel without WireGuard
     /// looks for its module each time.
-    fn kind(&self) -> impl Future<Output = Result<MeshBackend, MeshError>> + Send;
+    async fn kind(&self) -> Result<MeshBackend, MeshError>;
 
     /// Makes the interface and its peers exactly so; answers what had to be changed.
-    fn apply(&self, wanted: &MeshSpec) -> impl Future<Output = Result<Vec<Change>, MeshError>> + Send;
+    async fn apply(&self, wanted: &MeshSpec) -> Result<Vec<Change>, MeshError>;
 
     /// Removes the interface. None there is as good.
-    fn clear(&self) -> impl Future<Output = Result<Vec<Change>, MeshError>> + Send;
+    async fn clear(&self) -> Result<Vec<Change>, MeshError>;
 
     /// Returns the state of each peer. Empty if there is no interface.
-    fn peers(&self) -> impl Future<Output = Result<Peers, MeshError>> + Send;
+    async fn peers(&self) -> Result<Peers, MeshError>;
 
     /// Measures the paths to all peers, waiting at most `patience` for the answers to each attempt, and has the kernel send no
     /// packets that are too large for them. Returns the paths that take no full packets.
-    fn fit(
-        &self,
-        wanted: &MeshSpec,
-        patience: Duration,
-    ) -> impl Future<Output = Result<PathMtus, MeshError>> + Send;
+    async fn fit(&self, wanted: &MeshSpec, patience: Duration) -> Result<PathMtus, MeshError>;
 }
 
 /// Sizes of the largest packets that reach peers, by their addresses in the mesh.

@@ -8,13 +8,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use async_trait::async_trait;
 use futures::FutureExt as _;
 use mill_model::{NodeId, TlsKeyPin};
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf, duplex};
 use tokio::sync::mpsc;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
-use super::{Credentials, Datagrams, Handshake, ListenAddress, Listener, Net, NetError};
+use super::{Credentials, Datagrams, Handshake, ListenAddress, Listener, Net, NetError, Stream};
 
 /// Bytes on their way in one direction: what a socket holds.
 const WINDOW_BYTES: usize = 64 << 10;
@@ -126,11 +127,8 @@ impl Default for FakeNet {
     }
 }
 
+#[async_trait]
 impl Net for FakeNet {
-    type Stream = FakeStream;
-    type Listener = FakeListener;
-    type Datagrams = FakeDatagrams;
-
     fn set_credentials(&self, credentials: &Credentials) -> Result<(), NetError> {
         *locked(&self.me) = Some(credentials.node);
         Ok(())
@@ -140,7 +138,7 @@ impl Net for FakeNet {
         // No node of a test impersonates another.
     }
 
-    async fn listen(&self, place: ListenAddress) -> Result<FakeListener, NetError> {
+    async fn listen(&self, place: ListenAddress) -> Result<Box<dyn Listener>, NetError> {
         let at = place.at();
         let (sender, calls) = mpsc::channel(BACKLOG);
         let mut inner = self.network.lock();
@@ -148,18 +146,18 @@ impl Net for FakeNet {
             return Err(NetError::io("listen at", at)(io::ErrorKind::AddrInUse.into()));
         }
         inner.listening.insert(at, sender);
-        Ok(FakeListener { calls })
+        Ok(Box::new(FakeListener { calls }))
     }
 
-    async fn datagrams(&self, place: ListenAddress) -> Result<FakeDatagrams, NetError> {
+    async fn datagrams(&self, place: ListenAddress) -> Result<Arc<dyn Datagrams>, NetError> {
         let at = place.at();
         let (sender, datagrams) = mpsc::channel(BACKLOG);
         let mailbox = Mailbox { whose: Arc::clone(&self.me), datagrams: sender };
         self.network.lock().mailboxes.insert(at, mailbox);
-        Ok(FakeDatagrams { at, net: self.clone(), datagrams: tokio::sync::Mutex::new(datagrams) })
+        Ok(Arc::new(FakeDatagrams { at, net: self.clone(), datagrams: tokio::sync::Mutex::new(datagrams) }))
     }
 
-    async fn dial(&self, node: NodeId, at: SocketAddr) -> Result<FakeStream, NetError> {
+    async fn dial(&self, node: NodeId, at: SocketAddr) -> Result<Box<dyn Stream>, NetError> {
         let me = locked(&self.me).ok_or(NetError::Nobody)?;
         let delay = self.network.lock().delay;
         if !delay.is_zero() {
@@ -177,22 +175,23 @@ impl Net for FakeNet {
         taken.ok_or_else(|| refused(io::ErrorKind::ConnectionRefused))?;
         let near = stream(near);
         inner.connections.push(Connection { between: [me, node], cut });
-        Ok(near)
+        Ok(Box::new(near))
     }
 }
 
 /// Takes connections in.
 #[derive(Debug)]
-pub struct FakeListener {
+struct FakeListener {
     calls: mpsc::Receiver<(NodeId, FakeStream)>,
 }
 
+#[async_trait]
 impl Listener for FakeListener {
-    type Stream = FakeStream;
-
-    async fn accept(&mut self) -> Result<Handshake<FakeStream>, NetError> {
+    async fn accept(&mut self) -> Result<Handshake, NetError> {
         match self.calls.recv().await {
-            Some(call) => Ok(async move { Ok(call) }.boxed()),
+            Some((node, stream)) => {
+                Ok(async move { Ok((node, Box::new(stream) as Box<dyn Stream>)) }.boxed())
+            }
             // Another listens there now: this one was forgotten.
             None => std::future::pending().await,
         }
@@ -207,6 +206,7 @@ pub struct FakeDatagrams {
     datagrams: tokio::sync::Mutex<mpsc::Receiver<(Vec<u8>, SocketAddr)>>,
 }
 
+#[async_trait]
 impl Datagrams for FakeDatagrams {
     async fn send(&self, to: SocketAddr, datagram: &[u8]) -> io::Result<()> {
         let inner = self.net.network.lock();

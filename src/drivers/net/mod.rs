@@ -13,10 +13,11 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::future::Future;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
 
+use async_trait::async_trait;
 use futures::future::BoxFuture;
 use mill_model::{Ipv4Net, NodeId, TlsKeyPin};
 use thiserror::Error;
@@ -34,12 +35,8 @@ mod udp;
 mod watched;
 
 /// Reaches other nodes, and is reached.
-pub trait Net: Clone + Send + Sync + 'static {
-    type Stream: AsyncRead + AsyncWrite + Unpin + Send + 'static;
-    /// Takes connections in.
-    type Listener: Listener<Stream = Self::Stream>;
-    type Datagrams: Datagrams;
-
+#[async_trait]
+pub trait Net: Send + Sync + 'static {
     /// Says who this node is, and by what it proves it: from now on, for new connections.
     ///
     /// # Errors
@@ -51,17 +48,13 @@ pub trait Net: Clone + Send + Sync + 'static {
     fn pin(&self, keys: BTreeMap<NodeId, TlsKeyPin>);
 
     /// Listens where others reach this node.
-    fn listen(&self, at: ListenAddress) -> impl Future<Output = Result<Self::Listener, NetError>> + Send;
+    async fn listen(&self, at: ListenAddress) -> Result<Box<dyn Listener>, NetError>;
 
     /// Sends and receives datagrams where others reach this node.
-    fn datagrams(&self, at: ListenAddress) -> impl Future<Output = Result<Self::Datagrams, NetError>> + Send;
+    async fn datagrams(&self, at: ListenAddress) -> Result<Arc<dyn Datagrams>, NetError>;
 
     /// Connects to a node, which has proved to be that one when this returns.
-    fn dial(
-        &self,
-        node: NodeId,
-        at: SocketAddr,
-    ) -> impl Future<Output = Result<Self::Stream, NetError>> + Send;
+    async fn dial(&self, node: NodeId, at: SocketAddr) -> Result<Box<dyn Stream>, NetError>;
 }
 
 /// Address at which other machines reach a node.
@@ -112,24 +105,29 @@ fn anywhere(at: SocketAddr) -> SocketAddr {
 }
 
 /// Datagrams at one of this node's addresses. They are neither encrypted nor authenticated: that is up to the sender.
+#[async_trait]
 pub trait Datagrams: Send + Sync + 'static {
     /// Sends one. It may get lost.
-    fn send(&self, to: SocketAddr, datagram: &[u8]) -> impl Future<Output = io::Result<()>> + Send;
+    async fn send(&self, to: SocketAddr, datagram: &[u8]) -> io::Result<()>;
 
     /// Waits for the next one, and where it came from. What is longer than the buffer is cut.
-    fn receive(&self, buffer: &mut [u8]) -> impl Future<Output = io::Result<(usize, SocketAddr)>> + Send;
+    async fn receive(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)>;
 }
 
 /// Takes connections in.
+#[async_trait]
 pub trait Listener: Send + 'static {
-    type Stream;
-
     /// Waits for the next one. Who it is shows when its greeting is over: not to be waited for before the next is taken in.
-    fn accept(&mut self) -> impl Future<Output = Result<Handshake<Self::Stream>, NetError>> + Send;
+    async fn accept(&mut self) -> Result<Handshake, NetError>;
 }
 
 /// A connection whose other end is yet to prove who it is. Without a deadline it may take for ever.
-pub type Handshake<S> = BoxFuture<'static, Result<(NodeId, S), NetError>>;
+pub type Handshake = BoxFuture<'static, Result<(NodeId, Box<dyn Stream>), NetError>>;
+
+/// A connection to another node.
+pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
+
+impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
 
 /// Identity of a node, and its proof.
 #[derive(Clone, PartialEq, Eq)]

@@ -182,7 +182,7 @@ mod tests {
     /// Returns the node that the callee takes the caller for, and the caller's verdict on the callee.
     async fn meet(caller: &TlsNet, callee: &TlsNet, called: u64) -> (Option<NodeId>, bool) {
         let at: SocketAddr = "127.0.0.1:0".parse().unwrap();
-        let mut listener = callee.listen(ListenAddress::Advertised(at)).await.unwrap();
+        let mut listener = callee.bind(ListenAddress::Advertised(at)).await.unwrap();
         let at = listener.local_address();
         let (heard, dialled) = tokio::join!(
             async { listener.accept().await.unwrap().await.map(|(node, _)| node).ok() },

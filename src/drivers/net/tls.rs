@@ -6,6 +6,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, PoisonError, RwLock};
 
+use async_trait::async_trait;
 use futures::FutureExt as _;
 use mill_model::{NodeId, TlsKeyPin};
 use rustix::net::sockopt::set_ip_freebind;
@@ -16,12 +17,13 @@ use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
-use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
+use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::pins::{PinnedClient, PinnedServer, Pins};
 use super::udp::UdpDatagrams;
 use super::{
-    Credentials, CredentialsError, Handshake, ListenAddress, Listener, Net, NetError, anywhere, name_of,
+    Credentials, CredentialsError, Datagrams, Handshake, ListenAddress, Listener, Net, NetError, Stream,
+    anywhere, name_of,
 };
 
 /// The network as it is. Clones are the same node.
@@ -45,13 +47,25 @@ impl TlsNet {
     fn identified(&self) -> Result<TlsIdentity, NetError> {
         self.0.read().unwrap_or_else(PoisonError::into_inner).clone().ok_or(NetError::Nobody)
     }
+
+    pub(super) async fn bind(&self, place: ListenAddress) -> Result<TlsListener, NetError> {
+        let at = place.at();
+        let listener = match place {
+            ListenAddress::Mesh { at, .. } => listen_early(at),
+            ListenAddress::Advertised(at) => match TcpListener::bind(at).await {
+                Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => {
+                    TcpListener::bind(anywhere(at)).await
+                }
+                listener => listener,
+            },
+        };
+        let listener = listener.map_err(NetError::io("listen at", at))?;
+        Ok(TlsListener { listener, net: self.clone(), place })
+    }
 }
 
+#[async_trait]
 impl Net for TlsNet {
-    type Stream = TlsStream<TcpStream>;
-    type Listener = TlsListener;
-    type Datagrams = UdpDatagrams;
-
     fn set_credentials(&self, credentials: &Credentials) -> Result<(), NetError> {
         let (accepts, connects) = configs(credentials, &self.1)?;
         let identified = TlsIdentity {
@@ -67,26 +81,15 @@ impl Net for TlsNet {
         self.1.replace(keys);
     }
 
-    async fn listen(&self, place: ListenAddress) -> Result<TlsListener, NetError> {
-        let at = place.at();
-        let listener = match place {
-            ListenAddress::Mesh { at, .. } => listen_early(at),
-            ListenAddress::Advertised(at) => match TcpListener::bind(at).await {
-                Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => {
-                    TcpListener::bind(anywhere(at)).await
-                }
-                listener => listener,
-            },
-        };
-        let listener = listener.map_err(NetError::io("listen at", at))?;
-        Ok(TlsListener { listener, net: self.clone(), place })
+    async fn listen(&self, place: ListenAddress) -> Result<Box<dyn Listener>, NetError> {
+        Ok(Box::new(self.bind(place).await?))
     }
 
-    async fn datagrams(&self, place: ListenAddress) -> Result<UdpDatagrams, NetError> {
-        UdpDatagrams::bind(place).map_err(NetError::io("listen at", place.at()))
+    async fn datagrams(&self, place: ListenAddress) -> Result<Arc<dyn Datagrams>, NetError> {
+        Ok(Arc::new(UdpDatagrams::bind(place).map_err(NetError::io("listen at", place.at()))?))
     }
 
-    async fn dial(&self, node: NodeId, at: SocketAddr) -> Result<Self::Stream, NetError> {
+    async fn dial(&self, node: NodeId, at: SocketAddr) -> Result<Box<dyn Stream>, NetError> {
         let TlsIdentity { node: me, connects, .. } = self.identified()?;
         let name = server_name(node).map_err(CredentialsError::from)?;
         let stream = TcpStream::connect(at).await.map_err(NetError::io("reach", at))?;
@@ -95,7 +98,7 @@ impl Net for TlsNet {
         let mut stream = connects.connect(name, stream).await.map_err(|error| refused(error, node, at))?;
         stream.write_all(&me.0.to_be_bytes()).await.map_err(NetError::io("greet", at))?;
         stream.flush().await.map_err(NetError::io("greet", at))?;
-        Ok(stream.into())
+        Ok(Box::new(stream))
     }
 }
 
@@ -121,7 +124,7 @@ fn refused(error: io::Error, node: NodeId, at: SocketAddr) -> NetError {
 }
 
 /// Takes TCP connections in.
-pub struct TlsListener {
+pub(super) struct TlsListener {
     listener: TcpListener,
     net: TlsNet,
     place: ListenAddress,
@@ -134,10 +137,9 @@ impl TlsListener {
     }
 }
 
+#[async_trait]
 impl Listener for TlsListener {
-    type Stream = TlsStream<TcpStream>;
-
-    async fn accept(&mut self) -> Result<Handshake<Self::Stream>, NetError> {
+    async fn accept(&mut self) -> Result<Handshake, NetError> {
         let accepted = self.listener.accept().await;
         let (stream, from) = accepted.map_err(NetError::io("listen at", self.place.at()))?;
         if !self.place.admits(from.ip()) {
@@ -154,13 +156,13 @@ async fn greet(
     pins: Pins,
     stream: TcpStream,
     from: SocketAddr,
-) -> Result<(NodeId, TlsStream<TcpStream>), NetError> {
+) -> Result<(NodeId, Box<dyn Stream>), NetError> {
     stream.set_nodelay(true).map_err(NetError::io("answer", from))?;
     let mut stream = acceptor.accept(stream).await.map_err(NetError::io("answer", from))?;
     let node = NodeId(stream.read_u64().await.map_err(NetError::io("answer", from))?);
     let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
     match certificate.is_some_and(|shown| names(shown, node) && pins.allow(shown, node)) {
-        true => Ok((node, stream.into())),
+        true => Ok((node, Box::new(stream))),
         false => Err(NetError::Impostor { node, at: from }),
     }
 }
@@ -243,7 +245,7 @@ mod tests {
     }
 
     async fn listen(net: &TlsNet) -> (TlsListener, SocketAddr) {
-        let listener = net.listen(ListenAddress::Advertised("127.0.0.1:0".parse().unwrap())).await.unwrap();
+        let listener = net.bind(ListenAddress::Advertised("127.0.0.1:0".parse().unwrap())).await.unwrap();
         let at = listener.listener.local_addr().unwrap();
         (listener, at)
     }
@@ -276,11 +278,11 @@ mod tests {
         let net = node(&cluster(), 1, 1);
         let at: SocketAddr = "10.99.255.1:14401".parse().unwrap();
         let mesh = ListenAddress::Mesh { at, prefix: 16 };
-        let listener = net.listen(mesh).await.unwrap();
+        let listener = net.bind(mesh).await.unwrap();
         assert_eq!(listener.listener.local_addr().unwrap(), at);
-        assert_eq!(net.datagrams(mesh).await.unwrap().address(), at);
+        assert_eq!(UdpDatagrams::bind(mesh).unwrap().address(), at);
         drop(listener);
-        let elsewhere = net.listen(ListenAddress::Advertised(at)).await.unwrap();
+        let elsewhere = net.bind(ListenAddress::Advertised(at)).await.unwrap();
         assert!(elsewhere.listener.local_addr().unwrap().ip().is_unspecified());
     }
 
@@ -291,7 +293,7 @@ mod tests {
         for (prefix, is_inside) in [(8, true), (32, false)] {
             // From 127.0.0.1, as all that is local.
             let place = ListenAddress::Mesh { at: "127.0.0.2:0".parse().unwrap(), prefix };
-            let mut listener = two.listen(place).await.unwrap();
+            let mut listener = two.bind(place).await.unwrap();
             let at = listener.listener.local_addr().unwrap();
             let (greeted, _) =
                 tokio::join!(async { listener.accept().await.unwrap().await }, one.dial(NodeId(2), at));
@@ -314,11 +316,11 @@ mod tests {
             }
             heard
         });
-        let elsewhere = node(&ours, 1, 1).dial(NodeId(3), at).await;
+        let elsewhere = node(&ours, 1, 1).dial(NodeId(3), at).await.map(drop);
         assert!(matches!(elsewhere, Err(NetError::Impostor { node: NodeId(3), .. })), "{elsewhere:?}");
         // The caller notices the refusal only when it reads.
         let _liar = node(&ours, 1, 4).dial(NodeId(2), at).await;
-        let stranger = node(&cluster(), 1, 1).dial(NodeId(2), at).await;
+        let stranger = node(&cluster(), 1, 1).dial(NodeId(2), at).await.map(drop);
         assert!(matches!(stranger, Err(NetError::Impostor { .. })), "{stranger:?}");
         assert!(matches!(TlsNet::default().dial(NodeId(2), at).await, Err(NetError::Nobody)));
         let heard = accepting.await.unwrap();

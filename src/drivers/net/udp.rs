@@ -3,6 +3,7 @@
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
 
+use async_trait::async_trait;
 use rustix::net::sockopt::set_ip_freebind;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, socket_with};
 use tokio::io::Interest;
@@ -14,7 +15,7 @@ use super::{Datagrams, ListenAddress, anywhere};
 ///
 /// tokio's own socket waits for room, and for that the kernel wakes the runtime after each datagram that has left.
 #[derive(Debug)]
-pub struct UdpDatagrams(AsyncFd<UdpSocket>);
+pub(super) struct UdpDatagrams(AsyncFd<UdpSocket>);
 
 impl UdpDatagrams {
     #[expect(unsafe_code, reason = "tokio can't see that an owned descriptor stays open")]
@@ -39,6 +40,7 @@ impl UdpDatagrams {
     }
 }
 
+#[async_trait]
 impl Datagrams for UdpDatagrams {
     async fn send(&self, to: SocketAddr, datagram: &[u8]) -> io::Result<()> {
         self.0.get_ref().send_to(datagram, to).map(drop)

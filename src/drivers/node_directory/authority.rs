@@ -54,7 +54,7 @@ impl NextCa {
     ///
     /// # Errors
     /// There is no cluster key.
-    pub fn seal_key(&self, seal: &impl Seal) -> Result<Vec<u8>, SealError> {
+    pub fn seal_key(&self, seal: &dyn Seal) -> Result<Vec<u8>, SealError> {
         seal.seal(LABEL, &self.key_bytes())
     }
 
@@ -74,7 +74,7 @@ impl NextCa {
     ///
     /// # Errors
     /// There is no cluster key, or it isn't what that was sealed with.
-    pub fn open(certificate: &str, sealed_key: &[u8], seal: &impl Seal) -> Result<Self, SealError> {
+    pub fn open(certificate: &str, sealed_key: &[u8], seal: &dyn Seal) -> Result<Self, SealError> {
         Ok(Self::of(certificate, &seal.open(LABEL, sealed_key)?))
     }
 

@@ -2,6 +2,8 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use async_trait::async_trait;
+
 use super::{Destination, Message, Notifier, NotifyError};
 
 /// The receivers of a test. Clones share state.
@@ -37,6 +39,7 @@ impl FakeNotifier {
     }
 }
 
+#[async_trait]
 impl Notifier for FakeNotifier {
     async fn send(&self, to: &Destination, message: &Message) -> Result<(), NotifyError> {
         let mut state = self.state();

@@ -9,6 +9,7 @@ mod webhook;
 
 use std::time::Duration;
 
+use async_trait::async_trait;
 pub use destination::{Destination, DestinationError, MailServer};
 pub use fake::FakeNotifier;
 pub use network::NetworkNotifier;
@@ -51,11 +52,8 @@ impl NotifyError {
     }
 }
 
-pub trait Notifier: Clone + Send + Sync + 'static {
+#[async_trait]
+pub trait Notifier: Send + Sync + 'static {
     /// Returns when the receiver has accepted the message.
-    fn send(
-        &self,
-        to: &Destination,
-        message: &Message,
-    ) -> impl Future<Output = Result<(), NotifyError>> + Send;
+    async fn send(&self, to: &Destination, message: &Message) -> Result<(), NotifyError>;
 }

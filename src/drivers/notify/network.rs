@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use lettre::message::header::ContentType;
 use lettre::transport::smtp::client::{Tls, TlsParameters};
 use lettre::transport::smtp::extension::ClientId;
@@ -24,6 +25,7 @@ pub struct NetworkNotifier {
     pub timings: Arc<Timings>,
 }
 
+#[async_trait]
 impl Notifier for NetworkNotifier {
     async fn send(&self, to: &Destination, message: &Message) -> Result<(), NotifyError> {
         let send = async {

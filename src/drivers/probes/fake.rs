@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use async_trait::async_trait;
 use http::StatusCode;
 
 use super::{BadAnswer, HttpRequest, ProbeFailure, Probes, RedirectElsewhere, SentRequest};
@@ -69,6 +70,7 @@ impl FakeProbes {
     }
 }
 
+#[async_trait]
 impl Probes for FakeProbes {
     async fn http(
         &self,

@@ -7,11 +7,11 @@ mod net;
 mod tests;
 
 use std::fmt;
-use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use http::StatusCode;
 use mill_model::StatusCodes;
 use thiserror::Error;
@@ -20,26 +20,22 @@ pub use fake::{Answer, FakeProbes};
 pub use net::NetProbes;
 
 /// Probes that check the health of a program.
-pub trait Probes: Clone + Send + Sync + 'static {
+#[async_trait]
+pub trait Probes: Send + Sync + 'static {
     /// Sends a GET request. An answer that leads to another host succeeds as well, but says little about this one: it is
     /// returned.
-    fn http(
+    async fn http(
         &self,
         at: SocketAddr,
         request: &HttpRequest,
         timeout: Duration,
-    ) -> impl Future<Output = Result<Option<RedirectElsewhere>, ProbeFailure>> + Send;
+    ) -> Result<Option<RedirectElsewhere>, ProbeFailure>;
 
     /// Connects; that is well.
-    fn tcp(&self, at: SocketAddr, timeout: Duration)
-    -> impl Future<Output = Result<(), ProbeFailure>> + Send;
+    async fn tcp(&self, at: SocketAddr, timeout: Duration) -> Result<(), ProbeFailure>;
 
     /// `grpc.health.v1.Health/Check` of the server as a whole; SERVING is well.
-    fn grpc(
-        &self,
-        at: SocketAddr,
-        timeout: Duration,
-    ) -> impl Future<Output = Result<(), ProbeFailure>> + Send;
+    async fn grpc(&self, at: SocketAddr, timeout: Duration) -> Result<(), ProbeFailure>;
 }
 
 /// GET request of a health check.

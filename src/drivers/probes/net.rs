@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::pin::pin;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use http::header::{CONNECTION, HOST, LOCATION, USER_AGENT};
 use http::{Request, Response, Uri};
 use http_body_util::{BodyExt as _, Empty};
@@ -23,6 +24,7 @@ const AGENT: &str = concat!("mill-health/", env!("CARGO_PKG_VERSION"));
 #[derive(Debug, Default, Clone, Copy)]
 pub struct NetProbes;
 
+#[async_trait]
 impl Probes for NetProbes {
     async fn http(
         &self,

@@ -7,6 +7,7 @@ use std::process::{ExitStatus, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use async_trait::async_trait;
 use tokio::process::Command;
 use tokio::sync::Notify;
 
@@ -25,22 +26,22 @@ pub enum LaunchEnd {
 }
 
 /// Another process that can be started.
-pub trait Launcher: Clone + Send + Sync + 'static {
+#[async_trait]
+pub trait Launcher: Send + Sync + 'static {
     /// Starts it and waits for its end. Dropped, the waiting ends and the process goes on.
-    fn run(&self) -> impl Future<Output = Result<LaunchEnd, ProcessError>> + Send;
+    async fn run(&self) -> Result<LaunchEnd, ProcessError>;
 
     /// Holds the listening sockets of the running process for the next one that is started here. `socket` is its control socket.
     /// Returns when that process has ended.
-    fn hold_sockets(&self, socket: &Path) -> impl Future<Output = ()> + Send {
+    async fn hold_sockets(&self, socket: &Path) {
         let _ = socket;
-        async {}
     }
 
     /// Limits the size of the process's output file, no matter which process started it. Must be called now and then.
     ///
     /// # Errors
     /// The file can't be read or written.
-    fn keep_small(&self) -> impl Future<Output = Result<(), ProcessError>> + Send;
+    async fn keep_small(&self) -> Result<(), ProcessError>;
 }
 
 /// A program with arguments; what it says goes to a file.
@@ -90,6 +91,7 @@ impl DetachedProcess {
     }
 }
 
+#[async_trait]
 impl Launcher for DetachedProcess {
     async fn run(&self) -> Result<LaunchEnd, ProcessError> {
         let mut command = self.detached_command()?;
@@ -123,6 +125,7 @@ pub enum Starter {
     Unit,
 }
 
+#[async_trait]
 impl Launcher for Starter {
     async fn run(&self) -> Result<LaunchEnd, ProcessError> {
         match self {
@@ -177,6 +180,7 @@ impl FakeOther {
     }
 }
 
+#[async_trait]
 impl Launcher for FakeOther {
     async fn run(&self) -> Result<LaunchEnd, ProcessError> {
         let end = self.end.notified();

@@ -5,6 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use mill_model::{AllocId, Phase};
 
 use super::{READ, RecordEntry, Records, RecordsError, StoredRecord};
@@ -51,6 +52,7 @@ impl DiskRecords {
     }
 }
 
+#[async_trait]
 impl Records for DiskRecords {
     async fn write(&self, alloc: &AllocId, bytes: Vec<u8>) -> Result<(), RecordsError> {
         let dir = self.of(alloc);

@@ -5,6 +5,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use async_trait::async_trait;
 use mill_model::{AllocId, Phase};
 
 use super::{RecordEntry, Records, RecordsError, StoredRecord};
@@ -78,6 +79,7 @@ impl State {
     }
 }
 
+#[async_trait]
 impl Records for FakeRecords {
     async fn write(&self, alloc: &AllocId, bytes: Vec<u8>) -> Result<(), RecordsError> {
         let mut state = self.lock();

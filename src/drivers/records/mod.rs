@@ -8,10 +8,10 @@
 mod disk;
 mod fake;
 
-use std::future::Future;
 use std::io;
 use std::path::PathBuf;
 
+use async_trait::async_trait;
 use mill_model::{AllocId, Phase};
 use thiserror::Error;
 
@@ -21,30 +21,23 @@ pub use fake::FakeRecords;
 const READ: &str = "read";
 
 /// A node's records of its allocs.
-pub trait Records: Clone + Send + Sync + 'static {
+#[async_trait]
+pub trait Records: Send + Sync + 'static {
     /// Keeps `bytes` in place of what was kept before; on disk for good when it returns.
-    fn write(&self, alloc: &AllocId, bytes: Vec<u8>)
-    -> impl Future<Output = Result<(), RecordsError>> + Send;
+    async fn write(&self, alloc: &AllocId, bytes: Vec<u8>) -> Result<(), RecordsError>;
 
     /// Notes that an alloc has ended for good in this phase, where that can't be written any more. Works on a full
     /// disk. The next write replaces it; where nothing was ever kept there is nothing to note.
-    fn mark_over(
-        &self,
-        alloc: &AllocId,
-        phase: Phase,
-    ) -> impl Future<Output = Result<(), RecordsError>> + Send;
+    async fn mark_over(&self, alloc: &AllocId, phase: Phase) -> Result<(), RecordsError>;
 
     /// Reads the bytes that were written last; `None` if there are none.
-    fn read(
-        &self,
-        alloc: &AllocId,
-    ) -> impl Future<Output = Result<Option<StoredRecord>, RecordsError>> + Send;
+    async fn read(&self, alloc: &AllocId) -> Result<Option<StoredRecord>, RecordsError>;
 
     /// Every alloc that has a record, with its bytes or why they can't be had.
-    fn list(&self) -> impl Future<Output = Result<Vec<RecordEntry>, RecordsError>> + Send;
+    async fn list(&self) -> Result<Vec<RecordEntry>, RecordsError>;
 
     /// Removes what was kept. None there is as good.
-    fn remove(&self, alloc: &AllocId) -> impl Future<Output = Result<(), RecordsError>> + Send;
+    async fn remove(&self, alloc: &AllocId) -> Result<(), RecordsError>;
 }
 
 /// Stored record of one alloc.

@@ -55,7 +55,7 @@ impl DatagramSeal {
     ///
     /// # Errors
     /// There is no randomness.
-    pub fn seal(&self, random: &impl Random, datagram: &[u8]) -> Result<Vec<u8>, RandomError> {
+    pub fn seal(&self, random: &dyn Random, datagram: &[u8]) -> Result<Vec<u8>, RandomError> {
         // Without a key nothing may leave the node.
         let key = if self.is_early { self.keys.last() } else { self.keys.first() };
         let Some(cipher) = key else { return Ok(vec![]) };

@@ -40,7 +40,7 @@ pub(crate) fn memory_beside(plane_socket: &Path) -> PathBuf {
 }
 
 /// Seals and opens.
-pub trait Seal: Clone + Send + Sync + 'static {
+pub trait Seal: Send + Sync + 'static {
     /// Encrypts `value` for every member of the cluster. `label` names its purpose: to decrypt the value, the caller
     /// must pass the same label.
     ///

@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use async_trait::async_trait;
 use mill_model::NodeName;
 
 use super::{Batch, Collector, ServiceOutput, ShipError, Shipper};
@@ -38,6 +39,7 @@ impl FakeShipper {
     }
 }
 
+#[async_trait]
 impl Shipper for FakeShipper {
     async fn ship(&self, _: &Collector, _: &NodeName, batch: Arc<Batch>) -> Result<(), ShipError> {
         let mut state = self.state();

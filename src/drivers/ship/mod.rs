@@ -11,6 +11,7 @@ use std::io;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
+use async_trait::async_trait;
 pub use collector::{Collector, CollectorError, Transport};
 pub use fake::FakeShipper;
 use mill_model::traffic::RequestSpan;
@@ -86,14 +87,10 @@ impl ShipError {
     }
 }
 
-pub trait Shipper: Clone + Send + Sync + 'static {
+#[async_trait]
+pub trait Shipper: Send + Sync + 'static {
     /// Returns when the collector has taken the batch. Syslog takes no spans.
-    fn ship(
-        &self,
-        to: &Collector,
-        node: &NodeName,
-        batch: Arc<Batch>,
-    ) -> impl Future<Output = Result<(), ShipError>> + Send;
+    async fn ship(&self, to: &Collector, node: &NodeName, batch: Arc<Batch>) -> Result<(), ShipError>;
 }
 
 /// The real [`Shipper`].
@@ -128,6 +125,7 @@ impl NetworkShipper {
     }
 }
 
+#[async_trait]
 impl Shipper for NetworkShipper {
     async fn ship(&self, to: &Collector, node: &NodeName, batch: Arc<Batch>) -> Result<(), ShipError> {
         let deadline = self.timings.ship_deadline;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use async_trait::async_trait;
 use mill_model::ContainerName;
 use mill_model::ports::Protocol;
 
@@ -61,6 +62,7 @@ impl FakeSockets {
     }
 }
 
+#[async_trait]
 impl Sockets for FakeSockets {
     async fn listeners(&self, ports: &PortFilter) -> Result<Vec<Listener>, SocketsError> {
         let state = self.lock();

@@ -13,10 +13,10 @@ mod tables;
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::future::Future;
 use std::io;
 use std::net::{IpAddr, SocketAddrV4};
 
+use async_trait::async_trait;
 use mill_model::ContainerName;
 use mill_model::ports::Protocol;
 use thiserror::Error;
@@ -28,25 +28,20 @@ pub use proc::ProcSockets;
 pub(crate) use proc::duplicate;
 
 /// The machine's listening sockets.
-pub trait Sockets: Clone + Send + Sync + 'static {
+#[async_trait]
+pub trait Sockets: Send + Sync + 'static {
     /// Finds the listeners on these ports. A query for one port is cheap. For many allocs at once, use a single
     /// query.
-    fn listeners(
-        &self,
-        ports: &PortFilter,
-    ) -> impl Future<Output = Result<Vec<Listener>, SocketsError>> + Send;
+    async fn listeners(&self, ports: &PortFilter) -> Result<Vec<Listener>, SocketsError>;
 
     /// Ports within these on which anyone listens, without asking who. Cheaper yet.
-    fn taken(&self, ports: &PortFilter) -> impl Future<Output = Result<BTreeSet<u16>, SocketsError>> + Send;
+    async fn taken(&self, ports: &PortFilter) -> Result<BTreeSet<u16>, SocketsError>;
 
     /// Lists the programs that can be reached at an abstract name in this network namespace.
-    fn abstract_listeners(&self) -> impl Future<Output = Result<Vec<AbstractListener>, SocketsError>> + Send;
+    async fn abstract_listeners(&self) -> Result<Vec<AbstractListener>, SocketsError>;
 
     /// Closes the machine's TCP connections to these addresses, and counts them.
-    fn disconnect(
-        &self,
-        peers: &BTreeSet<SocketAddrV4>,
-    ) -> impl Future<Output = Result<usize, SocketsError>> + Send;
+    async fn disconnect(&self, peers: &BTreeSet<SocketAddrV4>) -> Result<usize, SocketsError>;
 }
 
 /// Selection of ports for a query.

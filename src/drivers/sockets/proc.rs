@@ -14,6 +14,7 @@ use std::net::SocketAddrV4;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use async_trait::async_trait;
 use mill_model::ContainerName;
 use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
@@ -48,6 +49,7 @@ impl ProcSockets {
     }
 }
 
+#[async_trait]
 impl Sockets for ProcSockets {
     async fn listeners(&self, ports: &PortFilter) -> Result<Vec<Listener>, SocketsError> {
         let (this, ports) = (self.clone(), ports.clone());
@@ -73,13 +75,7 @@ impl Sockets for ProcSockets {
 pub(super) async fn off_thread<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, SocketsError> + Send + 'static,
 ) -> Result<T, SocketsError> {
-    match tokio::task::spawn_blocking(work).await {
-        Ok(result) => result,
-        Err(error) => match error.try_into_panic() {
-            Ok(panic) => std::panic::resume_unwind(panic),
-            Err(_) => Err(SocketsError::Cancelled),
-        },
-    }
+    crate::files::off_thread(work).await.unwrap_or(Err(SocketsError::Cancelled))
 }
 
 impl ProcSockets {

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
+use async_trait::async_trait;
 use mill_model::Bytes;
 use mill_model::backup::Snapshot;
 
@@ -15,6 +16,7 @@ use crate::tree;
 #[derive(Debug, Clone, Default)]
 pub struct FakeStores;
 
+#[async_trait]
 impl Stores for FakeStores {
     async fn run(
         &self,

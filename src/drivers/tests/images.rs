@@ -46,7 +46,7 @@ fn layout(host: &Host) -> PathBuf {
 /// Resolves and pulls.
 async fn pull(store: &Store, image: &ImageRef) -> Result<ImageRef, PullError> {
     let pinned = image.pinned(store.resolve(image).await?);
-    store.pull(&pinned, |_| {}).await?;
+    store.pull(&pinned, &|_| {}).await?;
     Ok(pinned)
 }
 
@@ -83,7 +83,7 @@ async fn callers_share_one_download_and_a_stored_image_needs_none() {
     let pinned = image.pinned(store.resolve(&image).await.unwrap());
     let seen = Mutex::new(vec![]);
     let told = |progress: Progress| seen.lock().unwrap().push(progress);
-    let (one, two) = tokio::join!(store.pull(&pinned, told), store.pull(&pinned, |_| {}));
+    let (one, two) = tokio::join!(store.pull(&pinned, &told), store.pull(&pinned, &|_| {}));
     one.unwrap();
     two.unwrap();
     let seen = seen.into_inner().unwrap();
@@ -98,8 +98,8 @@ async fn callers_share_one_download_and_a_stored_image_needs_none() {
     assert_eq!((blobs.len(), unique.len()), (4, 4), "three layers and a config, once each: {requests:?}");
     assert_eq!(requests.iter().filter(|r| r.contains("/token?")).count(), 1, "{requests:?}");
 
-    store.pull(&pinned, |news| panic!("it is here: {news:?}")).await.unwrap();
-    Store::new(&host.socket(), RegistrySettings::default(), hasty()).pull(&pinned, |_| {}).await.unwrap();
+    store.pull(&pinned, &|news| panic!("it is here: {news:?}")).await.unwrap();
+    Store::new(&host.socket(), RegistrySettings::default(), hasty()).pull(&pinned, &|_| {}).await.unwrap();
     assert_eq!(registry.requests(), Vec::<String>::new());
     assert_eq!(store.list().await.unwrap().len(), 1);
 }
@@ -111,7 +111,7 @@ async fn one_image_is_pulled_under_several_names_at_once() {
     let pinned = registry.image().pinned(store.resolve(&registry.image()).await.unwrap());
     let names =
         ["web", "worker", "beat"].map(|name| ImageRef { repository: name.to_owned(), ..pinned.clone() });
-    futures::future::try_join_all(names.iter().map(|name| store.pull(name, |_| {}))).await.unwrap();
+    futures::future::try_join_all(names.iter().map(|name| store.pull(name, &|_| {}))).await.unwrap();
     assert_eq!(store.list().await.unwrap().len(), 3);
 }
 
@@ -129,7 +129,7 @@ async fn digest_of_a_pushed_image_is_not_pulled_from_a_registry_that_lacks_it() 
         .unwrap();
     assert!(tagged.status.success(), "{tagged:?}");
     let absent = ImageRef { repository: "absent".to_owned(), ..image.clone() };
-    store(&host).pull(&absent, |_| {}).await.unwrap_err();
+    store(&host).pull(&absent, &|_| {}).await.unwrap_err();
     assert_eq!(store(&host).list().await.unwrap().len(), 2);
 }
 
@@ -173,12 +173,13 @@ async fn a_registry_that_vanishes_in_the_middle_and_comes_back_sends_no_byte_twi
 
     let (news, mut told) = tokio::sync::watch::channel((Progress::default(), 0));
     let begun = std::time::Instant::now();
-    let pull = store.pull(&pinned, |now| {
+    let report = |now: Progress| {
         news.send_modify(|(last, count)| {
             assert!(now.layers.is_empty() || now.bytes_done() >= last.bytes_done(), "{last:?} then {now:?}");
             (*last, *count) = (now, *count + 1);
         });
-    });
+    };
+    let pull = store.pull(&pinned, &report);
     let trouble = async {
         let half = |(now, _): &(Progress, u32)| now.bytes_done() > (3 << 20) / 2;
         let far = told.wait_for(half).await.unwrap().0.clone();
@@ -338,7 +339,7 @@ async fn unused_images_go_and_used_and_kept_ones_stay() {
     assert_eq!(store.remove_unused(&BTreeSet::new()).await.unwrap(), Default::default());
     host.until_nothing_but(&BTreeSet::new()).await;
     // And it can all be had again.
-    store.pull(&unused, |_| {}).await.unwrap();
+    store.pull(&unused, &|_| {}).await.unwrap();
     let (output, _) = output_of(&host, shell("web-2222.4", &unused, "cat /etc/unused")).await;
     assert_eq!(output, "x");
 }

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use async_trait::async_trait;
 use mill_model::names::VolumeName;
 use mill_model::volume::Inspection;
 use mill_model::{AllocId, Bytes, Timestamp, VolumeId};
@@ -62,6 +63,7 @@ impl FakeScratch {
     }
 }
 
+#[async_trait]
 impl EphemeralVolumes for FakeScratch {
     async fn make(
         &self,
@@ -224,6 +226,7 @@ fn temporary() -> Result<TempDir, VolumeError> {
     tempfile::tempdir().map_err(system("create", &std::env::temp_dir()))
 }
 
+#[async_trait]
 impl Volumes for FakeVolumes {
     async fn mount(
         &self,
@@ -364,6 +367,7 @@ impl Volumes for FakeVolumes {
     }
 }
 
+#[async_trait]
 impl StandbyCopies for FakeVolumes {
     async fn open_standby(
         &self,

@@ -11,6 +11,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use mill_model::names::VolumeName;
 use mill_model::{AllocId, Bytes, limits};
 use rustix::mount::UnmountFlags;
@@ -76,6 +77,7 @@ impl LoopScratch {
     }
 }
 
+#[async_trait]
 impl EphemeralVolumes for LoopScratch {
     async fn make(
         &self,

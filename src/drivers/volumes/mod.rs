@@ -7,11 +7,11 @@
 //! a reboot: then it is made anew.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::future::Future;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use mill_model::names::VolumeName;
 use mill_model::text::space;
 use mill_model::volume::Inspection;
@@ -54,92 +54,79 @@ const LAYER: &str = "_layer";
 pub(crate) const IMAGE_VOLUMES: &str = "volumes";
 
 /// A node's ephemeral volumes.
-pub trait EphemeralVolumes: Clone + Send + Sync + 'static {
+#[async_trait]
+pub trait EphemeralVolumes: Send + Sync + 'static {
     /// Makes an alloc's volume, or finds it as it was left; answers the directory to mount.
-    fn make(
+    async fn make(
         &self,
         alloc: &AllocId,
         volume: &VolumeName,
         size: Option<Bytes>,
-    ) -> impl Future<Output = Result<PathBuf, VolumeError>> + Send;
+    ) -> Result<PathBuf, VolumeError>;
 
     /// Makes a file system of this size for what an alloc's containers write outside of their volumes, or finds it as
     /// it was left; answers its directory. Without a size that is a directory of the node's disk.
-    fn make_layer(
-        &self,
-        alloc: &AllocId,
-        size: Option<Bytes>,
-    ) -> impl Future<Output = Result<PathBuf, VolumeError>> + Send;
+    async fn make_layer(&self, alloc: &AllocId, size: Option<Bytes>) -> Result<PathBuf, VolumeError>;
 
     /// Makes the directory for the `number`-th `VOLUME` of an alloc's image, or finds it as it was left. It lies in the
     /// file system of [`Self::make_layer`].
-    fn make_for_image(
+    async fn make_for_image(
         &self,
         alloc: &AllocId,
         layer_size: Option<Bytes>,
         number: usize,
-    ) -> impl Future<Output = Result<PathBuf, VolumeError>> + Send;
+    ) -> Result<PathBuf, VolumeError>;
 
     /// Mounts `HOST:/EXPORT` for an alloc, or finds it mounted. Removing the alloc's volumes only unmounts it.
-    fn mount_export(
+    async fn mount_export(
         &self,
         alloc: &AllocId,
         volume: &VolumeName,
         export: &str,
-    ) -> impl Future<Output = Result<PathBuf, VolumeError>> + Send;
+    ) -> Result<PathBuf, VolumeError>;
 
     /// Asks an NFS server for a sign of life. It may never answer.
-    fn ping(&self, server: &str) -> impl Future<Output = Result<(), VolumeError>> + Send;
+    async fn ping(&self, server: &str) -> Result<(), VolumeError>;
 
     /// Returns the disk space that the volumes of each alloc take. Their containers' own layers aren't counted.
-    fn used(&self) -> impl Future<Output = Result<BTreeMap<AllocId, Bytes>, VolumeError>> + Send;
+    async fn used(&self) -> Result<BTreeMap<AllocId, Bytes>, VolumeError>;
 
     /// Removes all volumes of an alloc, whose containers are gone. None there is as good.
-    fn remove(&self, alloc: &AllocId) -> impl Future<Output = Result<(), VolumeError>> + Send;
+    async fn remove(&self, alloc: &AllocId) -> Result<(), VolumeError>;
 
     /// Removes one volume of an alloc whose containers are gone. Succeeds if there is none.
-    fn remove_one(
-        &self,
-        alloc: &AllocId,
-        volume: &VolumeName,
-    ) -> impl Future<Output = Result<(), VolumeError>> + Send;
+    async fn remove_one(&self, alloc: &AllocId, volume: &VolumeName) -> Result<(), VolumeError>;
 
     /// Allocs other than `known` that have volumes here.
-    fn leftovers(
-        &self,
-        known: &BTreeSet<AllocId>,
-    ) -> impl Future<Output = Result<BTreeSet<AllocId>, VolumeError>> + Send;
+    async fn leftovers(&self, known: &BTreeSet<AllocId>) -> Result<BTreeSet<AllocId>, VolumeError>;
 }
 
 /// A node's persistent volumes. Data with another stamp than the given one is foreign: it is set aside, never used or removed.
-pub trait Volumes: ReplacedCopies + StandbyCopies + Clone + Send + Sync + 'static {
+#[async_trait]
+pub trait Volumes: ReplacedCopies + StandbyCopies + Send + Sync + 'static {
     /// Mounts a volume. Creates it if there is none, repairs a damaged one and enlarges a smaller one.
-    fn mount(
+    async fn mount(
         &self,
         volume: &VolumeId,
         stamp: Option<Timestamp>,
         size: Option<Bytes>,
-    ) -> impl Future<Output = Result<MountedVolume, VolumeError>> + Send;
+    ) -> Result<MountedVolume, VolumeError>;
 
     /// Mounts the device of a cloud volume, or finds it mounted. From then on the volume and its copies lie on it.
-    fn mount_disk(
-        &self,
-        volume: &VolumeId,
-        disk: Disk,
-    ) -> impl Future<Output = Result<(), VolumeError>> + Send;
+    async fn mount_disk(&self, volume: &VolumeId, disk: Disk) -> Result<(), VolumeError>;
 
     /// Unmounts the device of a cloud volume. Fails while something still uses it.
-    fn unmount_disk(&self, volume: &VolumeId) -> impl Future<Output = Result<(), VolumeError>> + Send;
+    async fn unmount_disk(&self, volume: &VolumeId) -> Result<(), VolumeError>;
 
     /// The cloud volumes that the node has something of, and whether each is ready for [`Self::mount_on_disk`].
     fn disks(&self) -> BTreeMap<VolumeId, bool>;
 
     /// As [`Self::mount`], but never on the node's own disk.
-    fn mount_on_disk(
+    async fn mount_on_disk(
         &self,
         volume: &VolumeId,
         stamp: Option<Timestamp>,
-    ) -> impl Future<Output = Result<MountedVolume, VolumeError>> + Send;
+    ) -> Result<MountedVolume, VolumeError>;
 
     /// Counts the start of a container that may write to a volume. The caller keeps the result until the container runs.
     fn begin_writer_start(&self, volume: &VolumeId) -> WriterStart;
@@ -148,92 +135,68 @@ pub trait Volumes: ReplacedCopies + StandbyCopies + Clone + Send + Sync + 'stati
     fn writer_starts(&self, volume: &VolumeId) -> Option<u64>;
 
     /// Mounts a volume to read it. Unlike [`Self::mount`] it creates nothing and sets nothing aside.
-    fn open(
-        &self,
-        volume: &VolumeId,
-        stamp: Option<Timestamp>,
-    ) -> impl Future<Output = Result<MountedVolume, VolumeError>> + Send;
+    async fn open(&self, volume: &VolumeId, stamp: Option<Timestamp>) -> Result<MountedVolume, VolumeError>;
 
     /// Gives the directory of a bind mount the data of the copy with this stamp, unless it has that already.
-    fn install_directory(
+    async fn install_directory(
         &self,
         volume: &VolumeId,
         stamp: Option<Timestamp>,
         source: BindSource,
-    ) -> impl Future<Output = Result<(), VolumeError>> + Send;
+    ) -> Result<(), VolumeError>;
 
     /// As [`Self::install_directory`], and opens the directory to read it.
-    fn open_directory(
+    async fn open_directory(
         &self,
         volume: &VolumeId,
         stamp: Option<Timestamp>,
         source: BindSource,
-    ) -> impl Future<Output = Result<MountedVolume, VolumeError>> + Send;
+    ) -> Result<MountedVolume, VolumeError>;
 
     /// Makes the directory for a new copy of a volume, or finds it as it was left. The first mount with its stamp makes it
     /// the volume.
-    fn stage(
-        &self,
-        volume: &VolumeId,
-        copy: NewCopy,
-    ) -> impl Future<Output = Result<PathBuf, VolumeError>> + Send;
+    async fn stage(&self, volume: &VolumeId, copy: NewCopy) -> Result<PathBuf, VolumeError>;
 
     /// Checks that [`Self::stage`] would find room for a copy of this size with so much data, beside the present data.
-    fn check_room_for_copy(
+    async fn check_room_for_copy(
         &self,
         volume: &VolumeId,
         size: Option<Bytes>,
         data: Bytes,
-    ) -> impl Future<Output = Result<(), VolumeError>> + Send;
+    ) -> Result<(), VolumeError>;
 
     /// Removes the copy of a volume that has this stamp. Succeeds if there is none.
-    fn discard(
-        &self,
-        volume: &VolumeId,
-        stamp: Option<Timestamp>,
-    ) -> impl Future<Output = Result<(), VolumeError>> + Send;
+    async fn discard(&self, volume: &VolumeId, stamp: Option<Timestamp>) -> Result<(), VolumeError>;
 
     /// As [`Self::discard`], but leaves a copy alone that has been the volume.
-    fn discard_incoming(
-        &self,
-        volume: &VolumeId,
-        stamp: Timestamp,
-    ) -> impl Future<Output = Result<(), VolumeError>> + Send;
+    async fn discard_incoming(&self, volume: &VolumeId, stamp: Timestamp) -> Result<(), VolumeError>;
 
     /// Makes an empty directory on a disk that has space for the volume's files, which are at `data`.
-    fn snapshot_directory(
+    async fn snapshot_directory(
         &self,
         volume: &VolumeId,
         data: &Path,
-    ) -> impl Future<Output = Result<SnapshotDirectory, VolumeError>> + Send;
+    ) -> Result<SnapshotDirectory, VolumeError>;
 
     /// Returns the size and use of a volume. `None` if the node has no data of it.
-    fn status(&self, volume: &VolumeId) -> impl Future<Output = Option<VolumeStatus>> + Send;
+    async fn status(&self, volume: &VolumeId) -> Option<VolumeStatus>;
 
     /// Reserves a volume's room again if some of it was given back to the node's disk.
-    fn keep_room(&self, volume: &VolumeId) -> impl Future<Output = Result<(), VolumeError>> + Send;
+    async fn keep_room(&self, volume: &VolumeId) -> Result<(), VolumeError>;
 
     /// Returns true if the node has the data of a volume.
-    fn has(
-        &self,
-        volume: &VolumeId,
-        stamp: Option<Timestamp>,
-    ) -> impl Future<Output = Result<bool, VolumeError>> + Send;
+    async fn has(&self, volume: &VolumeId, stamp: Option<Timestamp>) -> Result<bool, VolumeError>;
 
     /// Looks at a volume's data without changing anything. `directory` is the source of its bind mount, if it stands for one.
-    fn inspect(
+    async fn inspect(
         &self,
         volume: &VolumeId,
         stamp: Option<Timestamp>,
         directory: Option<PathBuf>,
-    ) -> impl Future<Output = Result<Inspection, VolumeError>> + Send;
+    ) -> Result<Inspection, VolumeError>;
 
     /// Removes a volume with its data and its replaced copies. Succeeds if there is none.
-    fn remove(
-        &self,
-        volume: &VolumeId,
-        stamp: Option<Timestamp>,
-    ) -> impl Future<Output = Result<(), VolumeError>> + Send;
+    async fn remove(&self, volume: &VolumeId, stamp: Option<Timestamp>) -> Result<(), VolumeError>;
 }
 
 /// A volume that stays mounted while this value lives. The caller keeps it until its container has a mount of its own.

@@ -17,6 +17,8 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use async_trait::async_trait;
+use futures::FutureExt as _;
 use mill_model::volume::{Inspection, reservable};
 use mill_model::{Bytes, Timestamp, Timings, VolumeId};
 use tracing::warn;
@@ -81,7 +83,9 @@ impl LocalVolumes {
         work: impl Future<Output = Result<T, VolumeError>> + Send + 'static,
     ) -> Result<T, VolumeError> {
         files::create_private_directory(&self.directory).map_err(system("create", &self.directory))?;
-        tokio::spawn(work).await.map_err(|error| system("reach", &self.directory)(io::Error::other(error)))?
+        tokio::spawn(work.boxed())
+            .await
+            .map_err(|error| system("reach", &self.directory)(io::Error::other(error)))?
     }
 
     fn devices(&self) -> MutexGuard<'_, BTreeMap<VolumeId, Option<Disk>>> {
@@ -101,6 +105,7 @@ impl LocalVolumes {
     }
 }
 
+#[async_trait]
 impl Volumes for LocalVolumes {
     async fn mount(
         &self,

@@ -9,6 +9,7 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use async_trait::async_trait;
 use mill_model::limits::REPLACED_KEPT_FOR;
 use mill_model::{Bytes, Timestamp, VolumeId};
 
@@ -26,46 +27,43 @@ const SOURCE: &str = "source";
 const RECLAIMABLE: &str = "reclaimable";
 
 /// A node's former data of volumes.
+#[async_trait]
 pub trait ReplacedCopies {
     /// Keeps the former data with this stamp as a [`ReplacedCopy`] of the time `at`. Ignores a copy that never was the volume.
-    fn keep_replaced(
+    async fn keep_replaced(
         &self,
         volume: &VolumeId,
         stamp: Option<Timestamp>,
         at: Timestamp,
-    ) -> impl Future<Output = Result<(), VolumeError>> + Send;
+    ) -> Result<(), VolumeError>;
 
     /// Lists the replaced copies of all volumes, the oldest first.
-    fn replaced(&self) -> impl Future<Output = Result<Vec<ReplacedCopy>, VolumeError>> + Send;
+    async fn replaced(&self) -> Result<Vec<ReplacedCopy>, VolumeError>;
 
     /// As [`Self::stage`], with the data of a replaced copy. Discarding the new copy leaves the replaced one.
-    fn stage_replaced(
-        &self,
-        source: &ReplacedCopy,
-        copy: NewCopy,
-    ) -> impl Future<Output = Result<(), VolumeError>> + Send;
+    async fn stage_replaced(&self, source: &ReplacedCopy, copy: NewCopy) -> Result<(), VolumeError>;
 
     /// Removes a replaced copy. Fails if it is staged.
-    fn remove_replaced(&self, copy: &ReplacedCopy) -> impl Future<Output = Result<(), VolumeError>> + Send;
+    async fn remove_replaced(&self, copy: &ReplacedCopy) -> Result<(), VolumeError>;
 
     /// Removes a volume, and keeps its data as its newest copy, of the time `at` or later. All its copies become reclaimable.
-    fn keep_deleted(
+    async fn keep_deleted(
         &self,
         volume: &VolumeId,
         stamp: Option<Timestamp>,
         at: Timestamp,
-    ) -> impl Future<Output = Result<(), VolumeError>> + Send;
+    ) -> Result<(), VolumeError>;
 
     /// Turns a standby copy into a reclaimable one. Discards it if it has no complete sync.
-    fn keep_standby(
+    async fn keep_standby(
         &self,
         volume: &VolumeId,
         stamp: Timestamp,
         at: Timestamp,
-    ) -> impl Future<Output = Result<(), VolumeError>> + Send;
+    ) -> Result<(), VolumeError>;
 
     /// Returns the copy to remove next if the disk is nearly full, and reclaiming would help.
-    fn next_to_reclaim(&self) -> impl Future<Output = Option<ReplacedCopy>> + Send;
+    async fn next_to_reclaim(&self) -> Option<ReplacedCopy>;
 }
 
 /// Former data of a volume.

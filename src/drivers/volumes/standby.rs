@@ -16,6 +16,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
+use async_trait::async_trait;
 use mill_model::{Timestamp, VolumeId};
 use tokio::sync::OwnedMutexGuard;
 
@@ -29,45 +30,42 @@ const JOURNAL: &str = "journal-";
 const APPLYING: &str = "applying-";
 
 /// A node's standby copies, and the data that a failover has left on it.
+#[async_trait]
 pub trait StandbyCopies {
     /// Creates a standby copy or finds it. Applies the sync that is `committed`, and drops other changes. Waits until an earlier
     /// [`StandbyCopy`] of the volume is dropped.
-    fn open_standby(
+    async fn open_standby(
         &self,
         volume: &VolumeId,
         copy: NewCopy,
         committed: Option<u64>,
-    ) -> impl Future<Output = Result<StandbyCopy, VolumeError>> + Send;
+    ) -> Result<StandbyCopy, VolumeError>;
 
     /// Removes a standby copy, unless it has become the volume.
-    fn discard_standby(
-        &self,
-        volume: &VolumeId,
-        stamp: Timestamp,
-    ) -> impl Future<Output = Result<(), VolumeError>> + Send;
+    async fn discard_standby(&self, volume: &VolumeId, stamp: Timestamp) -> Result<(), VolumeError>;
 
     /// Opens a volume to send its changes, and marks its data. If it `was_synced`, data without that mark is refused: the node has
     /// lost the volume and begun an empty one, which must not replace the copy.
-    fn open_for_sync(
+    async fn open_for_sync(
         &self,
         volume: &VolumeId,
         stamp: Option<Timestamp>,
         was_synced: bool,
-    ) -> impl Future<Output = Result<MountedVolume, VolumeError>> + Send;
+    ) -> Result<MountedVolume, VolumeError>;
 
     /// Creates a log that has no name, for changes that are about to be sent.
     fn temporary_log(&self) -> io::Result<ChangeLog>;
 
     /// Renames the data with this stamp to `VOLUME.before-failover-AT`. Only a person removes it.
-    fn keep_diverged(
+    async fn keep_diverged(
         &self,
         volume: &VolumeId,
         stamp: Option<Timestamp>,
         at: Timestamp,
-    ) -> impl Future<Output = Result<(), VolumeError>> + Send;
+    ) -> Result<(), VolumeError>;
 
     /// Lists those directories.
-    fn diverged(&self) -> impl Future<Output = Vec<(VolumeId, PathBuf)>> + Send;
+    async fn diverged(&self) -> Vec<(VolumeId, PathBuf)>;
 }
 
 /// An open standby copy. Its methods block. After an error it must be opened again.

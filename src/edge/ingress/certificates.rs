@@ -33,7 +33,7 @@ pub(super) enum CertificateError {
 /// Decrypts a certificate's private key.
 pub(super) fn open(
     sealed: &SealedCertificate,
-    seal: &impl Seal,
+    seal: &dyn Seal,
 ) -> Result<Arc<CertifiedKey>, CertificateError> {
     let opened = seal.open_anew(&label(&sealed.name), &sealed.key)?;
     let chain = CertificateDer::pem_slice_iter(sealed.chain.as_bytes()).collect::<Result<Vec<_>, _>>()?;

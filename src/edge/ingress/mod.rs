@@ -50,6 +50,7 @@ use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Instant;
 
+use async_trait::async_trait;
 use mill_drivers::error_chain;
 use mill_drivers::handover::{SocketName, SocketStore};
 use mill_drivers::ingress::{Ingress, IngressError, PortOutcome};
@@ -201,6 +202,7 @@ impl HttpIngress {
     }
 }
 
+#[async_trait]
 impl Ingress for HttpIngress {
     async fn serve(&self, table: Arc<IngressTable>) -> Result<(), IngressError> {
         let shared = Arc::clone(&self.0);

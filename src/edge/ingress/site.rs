@@ -40,7 +40,7 @@ impl Site {
     pub(super) fn new(
         table: Arc<IngressTable>,
         before: &Self,
-        seal: &impl Seal,
+        seal: &dyn Seal,
     ) -> (Self, Option<IngressError>) {
         let (mut certificates, mut unusable) = (HashMap::new(), None);
         for (name, host) in &table.hosts {

@@ -25,7 +25,7 @@ pub(super) enum UserListError {
 pub(super) struct Users(HashSet<[u8; 32]>);
 
 impl Users {
-    pub(super) fn open(secret: &SealedSecret, seal: &impl Seal) -> Result<Self, UserListError> {
+    pub(super) fn open(secret: &SealedSecret, seal: &dyn Seal) -> Result<Self, UserListError> {
         let opened = seal.open_anew(&secret.label, &secret.value)?;
         Ok(Self(
             basic_auth::users(opened.expose())?.into_iter().map(|user| Sha256::digest(user).into()).collect(),

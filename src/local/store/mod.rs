@@ -10,12 +10,12 @@ mod location;
 mod worker;
 
 use std::fmt;
-use std::future::Future;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use mill_model::backup::{Snapshot, Subject};
 use mill_model::{Bytes, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -33,13 +33,10 @@ pub const CLIENT_RETRY_TIME: Duration = Duration::from_secs(10);
 /// The same for background work. It outlasts the restart of a storage server.
 pub const JOB_RETRY_TIME: Duration = Duration::from_secs(120);
 
-pub trait Stores: Clone + Send + Sync + 'static {
+#[async_trait]
+pub trait Stores: Send + Sync + 'static {
     /// Carries out a request, and adds the bytes of files that it has dealt with to `done`. It ends when the future is dropped.
-    fn run(
-        &self,
-        request: StoreRequest,
-        done: Arc<AtomicU64>,
-    ) -> impl Future<Output = Result<StoreAnswer, StoreError>> + Send;
+    async fn run(&self, request: StoreRequest, done: Arc<AtomicU64>) -> Result<StoreAnswer, StoreError>;
 }
 
 #[derive(Serialize, Deserialize)]

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::Command;
@@ -41,6 +42,7 @@ pub struct StoreWorkers {
     pub cache: PathBuf,
 }
 
+#[async_trait]
 impl Stores for StoreWorkers {
     async fn run(&self, request: StoreRequest, done: Arc<AtomicU64>) -> Result<StoreAnswer, StoreError> {
         let failed = |error: std::io::Error| {

@@ -18,8 +18,8 @@ use mill_alloc::Record;
 use mill_cli::{CliError, Exit};
 use mill_drivers::containers::{ContainerError, Containers, Signal, State};
 use mill_drivers::error_chain;
-use mill_drivers::node_drivers::Drivers as _;
-use mill_drivers::records::{RecordEntry, Records as _};
+use mill_drivers::machine::HostDrivers;
+use mill_drivers::records::RecordEntry;
 use mill_drivers::systemd::{NotifyState, ServiceManager};
 use mill_model::Timings;
 use mill_model::spec::Stop;
@@ -55,26 +55,27 @@ pub(crate) async fn run(config: &NodeConfig) -> Result<Exit, CliError> {
     if !home.was_member() {
         return Ok(Exit::Ok);
     }
-    let drivers = drivers(config, containerd::find(config, &timings).await?.socket, &timings)?;
+    let HostDrivers { drivers, volumes, .. } =
+        drivers(config, containerd::find(config, &timings).await?.socket, &timings)?;
     let records = drivers
-        .records()
+        .records
         .list()
         .await
         .map_err(|error| failed("the node's allocs can't be listed").source(&error))?;
     let mut exit = Exit::Ok;
     for (entry, stopped) in
-        records.iter().zip(join_all(records.iter().map(|entry| stop(drivers.containers(), entry))).await)
+        records.iter().zip(join_all(records.iter().map(|entry| stop(&*drivers.containers, entry))).await)
     {
         if let Err(error) = stopped {
             warn!(alloc = %entry.alloc, error = error_chain(&error), "a container isn't stopped");
             exit = Exit::Failed;
         }
     }
-    drivers.volumes().unmount_all().map_err(|error| failed("a volume stays mounted").source(&error))?;
+    volumes.unmount_all().map_err(|error| failed("a volume stays mounted").source(&error))?;
     Ok(exit)
 }
 
-async fn stop(containers: &impl Containers, entry: &RecordEntry) -> Result<(), ContainerError> {
+async fn stop(containers: &dyn Containers, entry: &RecordEntry) -> Result<(), ContainerError> {
     let record = entry.kept.as_ref().ok().and_then(|kept| Record::decode(&kept.bytes).ok());
     let grace: Duration =
         record.as_ref().map_or(Stop::default().grace, |record| record.assignment.container.stop.grace);

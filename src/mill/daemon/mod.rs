@@ -21,15 +21,15 @@ use mill_drivers::acme::AcmeClient;
 use mill_drivers::backup_file;
 use mill_drivers::clock::{Clock as _, SystemClock};
 use mill_drivers::containers::RuntimeConfig;
-use mill_drivers::datapath::{Datapath as _, KernelDatapath, Mode};
+use mill_drivers::datapath::{KernelDatapath, Mode};
 use mill_drivers::disk::RealDisk;
 use mill_drivers::host;
 use mill_drivers::logs::FileLogs;
-use mill_drivers::machine::{HostDrivers, HostNodeDrivers};
+use mill_drivers::machine::HostDrivers;
 use mill_drivers::mesh::KernelMesh;
 use mill_drivers::net::TlsNet;
 use mill_drivers::node_directory::NodeDirectory;
-use mill_drivers::node_drivers::{Drivers as _, NodeDriverSet};
+use mill_drivers::node_drivers::{Drivers, NodeDrivers};
 use mill_drivers::process::{DetachedProcess, Starter};
 use mill_drivers::random::KernelRandom;
 use mill_drivers::seal::ClusterSeal;
@@ -94,10 +94,11 @@ async fn run_node(config: &NodeConfig, dev: bool) -> Result<Exit, CliError> {
     let mut found = containerd::find(config, &timings).await?;
     let containerd = found.started.take();
     let _claim = startup_errors::containerd(&found.socket, &timings).await?;
-    let args = arguments(config, Arc::new(home), found, &timings)?;
+    let host = drivers(config, found.socket.clone(), &timings)?;
+    let args = arguments(config, Arc::new(home), found, host.drivers, &timings)?;
     let published = args.published.clone();
-    choose_mapping(args.outside.drivers.datapath()).await;
-    let tree = node::start_on_host(args, Arc::clone(&timings)).await.map_err(|error| {
+    choose_mapping(&host.datapath).await;
+    let tree = node::start(args, Arc::clone(&timings)).await.map_err(|error| {
         failed("the daemon can't be started").source(&error).hint("run `mill doctor` to find the cause")
     })?;
     let manager = ServiceManager::found();
@@ -197,10 +198,10 @@ fn arguments(
     config: &NodeConfig,
     home: Arc<NodeDirectory>,
     found: containerd::ContainerdSetup,
+    drivers: Drivers,
     timings: &Arc<Timings>,
-) -> Result<node::Args<HostNodeDrivers>, CliError> {
-    let socket = found.socket.clone();
-    let drivers = drivers(config, found.socket, timings)?;
+) -> Result<node::Args, CliError> {
+    let socket = found.socket;
     let capacity = host::capacity()
         .map_err(|error| failed("failed to detect this machine's capacity").source(&error))?;
     let settings = node::Settings {
@@ -228,7 +229,7 @@ fn arguments(
     let now = Arc::new(|| SystemClock.now());
     let logs = FileLogs::new(config.data_dir.join("allocs"), now, timings.log_poll);
     let node = doctor::Node { containerd: Some(socket), ..doctor::Node::of(config) };
-    let datapath = drivers.datapath().clone();
+    let datapath = drivers.datapath.clone();
     let doctor: backend::Doctor = Arc::new(move || {
         let node = doctor::Node { mode: Some(datapath.mode()), ..node.clone() };
         Box::pin(async move { doctor::findings(&node).await })
@@ -237,15 +238,15 @@ fn arguments(
     Ok(node::Args {
         settings,
         home,
-        outside: NodeDriverSet {
+        outside: NodeDrivers {
             drivers,
-            disk: RealDisk,
-            random: KernelRandom,
-            logs,
-            plane,
-            net: TlsNet::default(),
-            mesh: KernelMesh::new(&config.data_dir),
-            acme: AcmeClient::new(Arc::clone(timings)),
+            disk: Arc::new(RealDisk),
+            random: Arc::new(KernelRandom),
+            logs: Arc::new(logs),
+            plane: Arc::new(plane),
+            net: Arc::new(TlsNet::default()),
+            mesh: Arc::new(KernelMesh::new(&config.data_dir)),
+            acme: Arc::new(AcmeClient::new(Arc::clone(timings))),
         },
         published: PublishedState::default(),
         containerd: found.own,

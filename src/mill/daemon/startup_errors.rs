@@ -283,7 +283,7 @@ fn log_trouble(data: &Path, was_member: bool) -> Option<String> {
             return Some(hint_for(kind));
         }
     };
-    match recover(&LogFiles(&opened), mill_wal::Limits::default()) {
+    match recover(&LogFiles(&*opened), mill_wal::Limits::default()) {
         Ok(Recovery::Empty) => was_member.then(|| lost(data)),
         Ok(Recovery::Log(_)) => None,
         Err(WalError::Read { .. }) => Some("check `dmesg` for disk errors".to_owned()),

@@ -117,8 +117,9 @@ impl Process<'_> {
         let logs = FileLogs::new(data.join("allocs"), now, self.timings.log_poll).kept_in(self.pipes.clone());
         let name_server =
             Arc::new(DnsServer { store: self.sockets.clone(), timings: Arc::clone(&self.timings) });
-        let probes =
-            plane::ProbeServer::new(TlsNet::default(), |parent| Cgroups::detect(parent).ok()?.running().ok());
+        let probes = plane::ProbeServer::new(Arc::new(TlsNet::default()), |parent| {
+            Cgroups::detect(parent).ok()?.running().ok()
+        });
         let place = plane::Config {
             data: data.join("plane"),
             socket: self.config.socket.clone(),
@@ -127,8 +128,13 @@ impl Process<'_> {
             datapath_state: self.config.socket.parent().map(|run| run.join("containers")),
             freezer: Arc::new(CgroupFreezer::default()),
         };
-        let started =
-            plane::start(place, logs, TunnelMesh::new(data), self.ingress.clone(), Arc::clone(&self.timings));
+        let started = plane::start(
+            place,
+            Arc::new(logs),
+            Arc::new(TunnelMesh::new(data)),
+            Arc::new(self.ingress.clone()),
+            Arc::clone(&self.timings),
+        );
         started.await.map_err(|error| {
             failed("failed to start the data plane")
                 .source(&error)

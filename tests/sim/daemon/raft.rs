@@ -8,7 +8,7 @@ use mill_control::node::AgentCore;
 use mill_control::replica::{Config, Effects, Replica, Snapshot};
 use mill_control::steady_clock::SteadyClock;
 use mill_control::takeover::state_of_log;
-use mill_drivers::disk::{Directory, Disk, FakeDirectory, LogFiles};
+use mill_drivers::disk::{Directory, Disk, LogFiles};
 use mill_drivers::error_chain;
 use mill_fsm::{Cluster, Command, CommandOutput, DeployKind, Entry, Rejected, request_of};
 use mill_model::{NodeId, Term};
@@ -43,7 +43,7 @@ pub(crate) enum Proposer {
 /// This node's replica.
 pub(crate) struct Raft {
     pub(super) replica: Replica,
-    directory: FakeDirectory,
+    directory: Box<dyn Directory>,
     batch: Option<(u64, VecDeque<Op>)>,
     pub(crate) cluster: Cluster,
     pub(super) applied: u64,
@@ -76,7 +76,7 @@ impl World {
         let mut config = Config::new(here.0, self.dice.draw());
         config.log.segment_bytes = 64 << 10;
         config.snapshot_after_bytes = 48 << 10;
-        let opened = match recover(&LogFiles(&directory), config.log) {
+        let opened = match recover(&LogFiles(&*directory), config.log) {
             Ok(Recovery::Empty) if here != FIRST => Replica::join(&config, LOG),
             // The first snapshot is published before it is on the disk, and is not confirmed to any client.
             Ok(Recovery::Empty) if self.truth.as_ref().is_some_and(|(index, _)| *index > 1) => {

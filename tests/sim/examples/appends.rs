@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use mill_control::replica::{Config, Replica};
-use mill_drivers::disk::{Directory, Disk, RealDisk};
+use mill_drivers::disk::{Disk, RealDisk};
 
 /// A command's bytes.
 const PAYLOAD: usize = 256;

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use mill_consensus::{OutgoingMessage, Payload, ProposalPosition};
 use mill_control::replica::{Config, Effects, Replica, Snapshot};
-use mill_drivers::disk::{Crash, Directory, Disk, DiskError, FakeDirectory, FakeDisk, LogFiles};
+use mill_drivers::disk::{Crash, Directory, Disk, DiskError, FakeDisk, LogFiles};
 use mill_wal::{Batch, Limits, Op, Recovery, WalError};
 
 const HERE: &str = "/var/lib/mill/raft";
@@ -35,7 +35,7 @@ pub(super) struct Host {
 /// State that is lost when the process dies.
 pub(super) struct Process {
     pub(super) replica: Replica,
-    directory: FakeDirectory,
+    directory: Box<dyn Directory>,
     batch: Option<(u64, VecDeque<Op>)>,
     pub(super) state: Vec<u64>,
     pub(super) applied: u64,
@@ -79,7 +79,7 @@ impl Host {
         // same election timeouts and split the vote for ever.
         self.config.consensus.seed += 1 << 32;
         let directory = self.disk.open(Path::new(HERE)).map_err(|source| WalError::Read { source })?;
-        let replica = match mill_wal::recover(&LogFiles(&directory), self.config.log)? {
+        let replica = match mill_wal::recover(&LogFiles(&*directory), self.config.log)? {
             Recovery::Log(recovered) => Replica::open(&self.config, *recovered).unwrap(),
             Recovery::Empty if self.birth == Birth::Alone => {
                 Replica::bootstrap(&self.config, LOG, encode(&[])).unwrap()
@@ -189,7 +189,7 @@ impl Process {
 
     /// The stored snapshot of an index, as its sender reads it from the disk.
     fn snapshot_at(&self, index: u64) -> Vec<u8> {
-        let Ok(Recovery::Log(log)) = mill_wal::recover(&LogFiles(&self.directory), Limits::default()) else {
+        let Ok(Recovery::Log(log)) = mill_wal::recover(&LogFiles(&*self.directory), Limits::default()) else {
             panic!("a running log can be read");
         };
         let snapshot = log.snapshot.unwrap();

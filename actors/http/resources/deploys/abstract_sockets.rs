@@ -6,21 +6,15 @@
 //! doesn't say what it binds, so only containers that run on this node are known.
 
 use mill_api::plan::{Warning, WarningCode};
-use mill_drivers::sockets::Sockets as _;
 use mill_fsm::Cluster;
 use mill_model::spec::UpdateOrder;
 use mill_model::{AllocId, ProjectSpec, ServiceSpec, Workload};
 use mill_views::plan::Notes;
 
-use crate::backend::Backend;
 use crate::http::server::Server;
 
 /// Returns warnings about services whose change would start a container beside one with such a socket.
-pub(in crate::http) async fn conflicts<B: Backend>(
-    server: &Server<B>,
-    cluster: &Cluster,
-    target: &ProjectSpec,
-) -> Notes {
+pub(in crate::http) async fn conflicts(server: &Server, cluster: &Cluster, target: &ProjectSpec) -> Notes {
     let changed = target.services.iter().filter(|service| {
         let deployed =
             cluster.projects.get(&target.name).and_then(|project| project.services.get(&service.name));
@@ -30,7 +24,7 @@ pub(in crate::http) async fn conflicts<B: Backend>(
     if changed.is_empty() {
         return Notes::new();
     }
-    let listeners = match server.backend.sockets().abstract_listeners().await {
+    let listeners = match server.backend.drivers().sockets.abstract_listeners().await {
         Ok(listeners) => listeners,
         Err(error) => {
             tracing::debug!(%error, "abstract sockets can't be listed");

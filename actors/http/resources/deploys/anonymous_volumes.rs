@@ -11,15 +11,14 @@ use mill_model::spec::{AnonymousVolume, VolumeUser};
 use mill_model::{ContainerSpec, ProjectSpec, WorkloadName};
 
 use super::image_settings::{settings, unchanged};
-use crate::backend::Backend;
 use crate::http::server::Server;
 
 /// Gives each service with `keep-image-volumes` the volumes of its image. The specs must be complete otherwise.
 ///
 /// # Errors
 /// Returns the reason for each image that can't be read.
-pub(super) async fn add_from_images<B: Backend>(
-    server: &Server<B>,
+pub(super) async fn add_from_images(
+    server: &Server,
     cluster: &Cluster,
     parsed: &mut ValidConfig,
 ) -> Result<(), BTreeMap<WorkloadName, String>> {
@@ -55,8 +54,8 @@ pub(super) async fn add_from_images<B: Backend>(
 }
 
 /// Refuses a new mount at a `VOLUME` whose data is still in a container's writable layer. The update would delete that data.
-pub(super) async fn check_unsaved_data<B: Backend>(
-    server: &Server<B>,
+pub(super) async fn check_unsaved_data(
+    server: &Server,
     cluster: &Cluster,
     parsed: &ValidConfig,
 ) -> Result<(), ApiError> {

@@ -17,7 +17,6 @@ use mill_views::plan::Notes;
 
 use super::sent_secrets::NewSecrets;
 use super::{anonymous_volumes, clean_task, origin, preview_hosts, privileges};
-use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::lookup;
 use crate::http::refusal::{not_proposed, rejected_write};
@@ -57,12 +56,7 @@ impl DeployIntent {
     }
 
     /// Checks the caller's permissions and the preconditions. Returns the change without its secrets.
-    fn change<B: Backend>(
-        &self,
-        server: &Server<B>,
-        caller: &Caller,
-        cluster: &Cluster,
-    ) -> Result<ProjectChange, ApiError> {
+    fn change(&self, server: &Server, caller: &Caller, cluster: &Cluster) -> Result<ProjectChange, ApiError> {
         let target = &self.target;
         let project = &target.name;
         caller.may_deploy(project)?;
@@ -77,7 +71,7 @@ impl DeployIntent {
         clean_task::check(cluster, self)?;
         anonymous_volumes::check_nodes(cluster, target)?;
         preview_hosts::check(cluster, caller, target, self.origin.as_ref())?;
-        routes::check(cluster, caller, target, server.backend.seal())?;
+        routes::check(cluster, caller, target, &*server.backend.drivers().seal)?;
         let mut scope = cluster.projects_in_scope(&caller.role);
         // An empty list would be written to the log as no scope at all.
         scope.iter_mut().for_each(|projects| _ = projects.insert(project.clone()));
@@ -111,14 +105,14 @@ impl DeployIntent {
         })
     }
 
-    fn command<B: Backend>(&self, server: &Server<B>, change: &ProjectChange) -> Result<Command, ApiError> {
-        let secrets = self.secrets.seal(server.backend.seal())?;
+    fn command(&self, server: &Server, change: &ProjectChange) -> Result<Command, ApiError> {
+        let secrets = self.secrets.seal(&*server.backend.drivers().seal)?;
         Ok(Command::ApplyProject(Box::new(ProjectChange { secrets, ..change.clone() })))
     }
 
-    fn dry_run<B: Backend>(
+    fn dry_run(
         &self,
-        server: &Server<B>,
+        server: &Server,
         caller: &Caller,
         cluster: &Cluster,
         change: &ProjectChange,
@@ -135,11 +129,7 @@ impl DeployIntent {
 }
 
 /// Refuses what [`begin`] would refuse now, and changes nothing.
-pub(super) fn check<B: Backend>(
-    server: &Server<B>,
-    caller: &Caller,
-    wanted: &DeployIntent,
-) -> Result<(), ApiError> {
+pub(super) fn check(server: &Server, caller: &Caller, wanted: &DeployIntent) -> Result<(), ApiError> {
     let cluster = server.cluster();
     let change = wanted.change(server, caller, &cluster)?;
     if current(&cluster, &change).is_some() {
@@ -149,8 +139,8 @@ pub(super) fn check<B: Backend>(
 }
 
 /// Begins a deploy, unless there would be nothing to do.
-pub(in crate::http) async fn begin<B: Backend>(
-    server: &Server<B>,
+pub(in crate::http) async fn begin(
+    server: &Server,
     caller: Caller,
     wanted: DeployIntent,
 ) -> Result<Deploy, ApiError> {

@@ -16,7 +16,6 @@ use mill_model::{ContainerSpec, DeployId, ProjectName, ProjectSpec, RunAction, W
 
 use super::apply::{DeployIntent, about_services, begin};
 use super::{anonymous_volumes, grants};
-use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::lookup;
 use crate::http::lookup::no_such_workload;
@@ -25,7 +24,7 @@ use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
 use crate::raft::ProposeError;
 
-pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+pub(in crate::http) fn serve(router: &mut Router) {
     router
         .serve(deploys::GET, show)
         .serve(deploys::DIFF, diff)
@@ -39,12 +38,12 @@ pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
         .serve(deploys::REMOVE, remove);
 }
 
-async fn show<B: Backend>(Call { cluster, .. }: Call<B>, id: DeployId) -> Answer<Deploy> {
+async fn show(Call { cluster, .. }: Call, id: DeployId) -> Answer<Deploy> {
     let deploy = lookup::deploy(&cluster, id)?;
     Ok(mill_views::deploys::deploy(&cluster, deploy))
 }
 
-async fn diff<B: Backend>(Call { cluster, caller, .. }: Call<B>, id: DeployId) -> Answer<DeployDiff> {
+async fn diff(Call { cluster, caller, .. }: Call, id: DeployId) -> Answer<DeployDiff> {
     let deploy = lookup::deploy(&cluster, id)?;
     let mut diff = mill_views::diff::of_deploy(&cluster, deploy);
     if !caller.role.deploys(&deploy.project) {
@@ -53,8 +52,8 @@ async fn diff<B: Backend>(Call { cluster, caller, .. }: Call<B>, id: DeployId) -
     Ok(diff)
 }
 
-async fn rollback<B: Backend>(
-    Call { server, caller, .. }: Call<B>,
+async fn rollback(
+    Call { server, caller, .. }: Call,
     name: ProjectName,
     RollbackRequest { to, preconditions }: RollbackRequest,
 ) -> Answer<Deploy> {
@@ -123,8 +122,8 @@ fn last_good<'a>(cluster: &Cluster, project: &'a Project) -> Result<&'a DeployRe
     })
 }
 
-async fn scale<B: Backend>(
-    Call { server, caller, .. }: Call<B>,
+async fn scale(
+    Call { server, caller, .. }: Call,
     workload: Workload,
     ScaleRequest { replicas, grace }: ScaleRequest,
 ) -> Answer<Deploy> {
@@ -153,15 +152,15 @@ async fn scale<B: Backend>(
     begin(&server, caller, wanted).await
 }
 
-async fn restart<B: Backend>(Call { server, caller, .. }: Call<B>, workload: Workload) -> Answer<Deploy> {
+async fn restart(Call { server, caller, .. }: Call, workload: Workload) -> Answer<Deploy> {
     let spec = spec_with(&server, &caller, &workload)?;
     let kind = DeployKind::Restart { service: workload.name };
     let wanted = DeployIntent::new(kind, Arc::new(spec));
     begin(&server, caller, wanted).await
 }
 
-async fn set_run_state<B: Backend>(
-    Call { server, caller, .. }: Call<B>,
+async fn set_run_state(
+    Call { server, caller, .. }: Call,
     name: ProjectName,
     RunStateRequest { action, services, grace }: RunStateRequest,
 ) -> Answer<Deploy> {
@@ -198,8 +197,8 @@ async fn set_run_state<B: Backend>(
 }
 
 /// The project's current config, if it has this service and no deploy is about to change it.
-pub(super) fn spec_with<B: Backend>(
-    server: &Server<B>,
+pub(super) fn spec_with(
+    server: &Server,
     caller: &Caller,
     workload: &Workload,
 ) -> Result<ProjectSpec, ApiError> {
@@ -209,8 +208,8 @@ pub(super) fn spec_with<B: Backend>(
     Ok(project.spec())
 }
 
-fn check_service<B: Backend>(
-    server: &Server<B>,
+fn check_service(
+    server: &Server,
     cluster: &Cluster,
     project: &Project,
     workload: &Workload,
@@ -230,12 +229,12 @@ fn check_service<B: Backend>(
     Ok(())
 }
 
-async fn undeploy<B: Backend>(Call { server, caller, .. }: Call<B>, name: ProjectName) -> Answer<Deploy> {
+async fn undeploy(Call { server, caller, .. }: Call, name: ProjectName) -> Answer<Deploy> {
     remove_project(&server, caller, name, None).await
 }
 
-async fn remove<B: Backend>(
-    Call { server, caller, .. }: Call<B>,
+async fn remove(
+    Call { server, caller, .. }: Call,
     name: ProjectName,
     RemoveRequest { services, grace }: RemoveRequest,
 ) -> Answer<Deploy> {
@@ -274,8 +273,8 @@ async fn remove<B: Backend>(
     begin(&server, caller, wanted).await
 }
 
-async fn remove_project<B: Backend>(
-    server: &Server<B>,
+async fn remove_project(
+    server: &Server,
     caller: Caller,
     name: ProjectName,
     grace: Option<Duration>,
@@ -291,7 +290,7 @@ async fn remove_project<B: Backend>(
     begin(server, caller, wanted).await
 }
 
-async fn cancel<B: Backend>(Call { server, caller, cluster, .. }: Call<B>, id: DeployId) -> Answer<Deploy> {
+async fn cancel(Call { server, caller, cluster, .. }: Call, id: DeployId) -> Answer<Deploy> {
     let deploy = lookup::deploy(&cluster, id)?;
     caller.may_deploy(&deploy.project)?;
     server.propose(&caller, Command::CancelDeploy { deploy: id, outcome: Outcome::Cancelled }).await?;
@@ -303,8 +302,8 @@ async fn cancel<B: Backend>(Call { server, caller, cluster, .. }: Call<B>, id: D
     Ok(mill_views::deploys::deploy(&cluster, deploy))
 }
 
-async fn promote<B: Backend>(
-    Call { server, caller, cluster, .. }: Call<B>,
+async fn promote(
+    Call { server, caller, cluster, .. }: Call,
     id: DeployId,
     PromoteRequest { service }: PromoteRequest,
 ) -> Answer<Deploy> {

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use futures::StreamExt as _;
 use mill_api::plan::{Warning, WarningCode};
 use mill_config::{ImagePorts, ValidConfig};
-use mill_drivers::images::{ImageConfig, Images as _};
+use mill_drivers::images::ImageConfig;
 use mill_fsm::Cluster;
 use mill_model::limits::IMAGES_RESOLVED_AT_ONCE;
 use mill_model::spec::defaults;
@@ -18,15 +18,14 @@ use mill_views::images::why_unavailable;
 use mill_views::plan::Notes;
 use tokio::time::timeout;
 
-use crate::backend::Backend;
 use crate::http::server::Server;
 
 /// Gives each service with `health image=#true` the health check of its image.
 ///
 /// # Errors
 /// Returns the reason for each service that doesn't get one.
-pub(in crate::http) async fn adopt_health_checks<B: Backend>(
-    server: &Server<B>,
+pub(in crate::http) async fn adopt_health_checks(
+    server: &Server,
     cluster: &Cluster,
     parsed: &mut ValidConfig,
 ) -> Result<(), BTreeMap<WorkloadName, String>> {
@@ -61,8 +60,8 @@ pub(in crate::http) async fn adopt_health_checks<B: Backend>(
 ///
 /// # Errors
 /// Returns the reason for each image that can't be read.
-pub(in crate::http) async fn main_ports<B: Backend>(
-    server: &Server<B>,
+pub(in crate::http) async fn main_ports(
+    server: &Server,
     cluster: &Cluster,
     parsed: &ValidConfig,
     notes: &mut Notes,
@@ -89,11 +88,7 @@ pub(in crate::http) async fn main_ports<B: Backend>(
 }
 
 /// Returns warnings about settings that Mill doesn't use, for images that are new to their services.
-pub(in crate::http) async fn unused<B: Backend>(
-    server: &Server<B>,
-    cluster: &Cluster,
-    target: &ProjectSpec,
-) -> Notes {
+pub(in crate::http) async fn unused(server: &Server, cluster: &Cluster, target: &ProjectSpec) -> Notes {
     let new = target.services.iter().filter(|service| unchanged(cluster, target, &service.name).is_none());
     let mut notes = Notes::new();
     for (name, settings) in settings(server, new).await {
@@ -140,8 +135,8 @@ pub(super) fn unchanged<'a>(
     (image(deployed) == wanted).then_some(deployed)
 }
 
-pub(super) async fn settings<B: Backend>(
-    server: &Server<B>,
+pub(super) async fn settings(
+    server: &Server,
     services: impl Iterator<Item = &ServiceSpec>,
 ) -> Vec<(WorkloadName, Result<ImageConfig, Failure>)> {
     let limit = server.timings.resolve_deadline;
@@ -152,14 +147,14 @@ pub(super) async fn settings<B: Backend>(
         services.map(|service| (service.name.clone(), service.container.image.clone())).collect();
     let asked = images.into_iter().map(|(name, image)| async move {
         let Some(image) = readable(server, image) else { return (name, Ok(ImageConfig::default())) };
-        let settings = timeout(limit, server.backend.images().config(&image)).await;
+        let settings = timeout(limit, server.backend.drivers().images.config(&image)).await;
         (name, settings.map_or_else(|_| Err(late()), |asked| asked.map_err(|error| Failure::from(&error))))
     });
     futures::stream::iter(asked).buffer_unordered(IMAGES_RESOLVED_AT_ONCE).collect().await
 }
 
 /// Returns the image whose settings count. A plan may name one that is still to be built: the newest of its name stands for it.
-fn readable<B: Backend>(server: &Server<B>, image: ImageRef) -> Option<ImageRef> {
+fn readable(server: &Server, image: ImageRef) -> Option<ImageRef> {
     let Some(id) = image.pushed_id() else { return Some(image) };
     let (cluster, down) = (server.cluster(), server.down());
     if why_unavailable(&cluster, &down, &image).is_none() || !cluster.image_users(&id).is_empty() {

@@ -59,8 +59,8 @@ pub(in crate::http) fn check_registries(
 ///
 /// # Errors
 /// All that can't be resolved.
-pub(in crate::http) async fn pin<B: Backend>(
-    backend: &B,
+pub(in crate::http) async fn pin(
+    backend: &dyn Backend,
     timings: &Timings,
     cluster: &Cluster,
     spec: &mut ProjectSpec,
@@ -99,8 +99,8 @@ pub(in crate::http) async fn pin<B: Backend>(
 ///
 /// # Errors
 /// It can't be resolved, and isn't here.
-pub(in crate::http) async fn pin_task<B: Backend>(
-    backend: &B,
+pub(in crate::http) async fn pin_task(
+    backend: &dyn Backend,
     timings: &Timings,
     cluster: &Cluster,
     spec: &mut ProjectSpec,
@@ -109,7 +109,7 @@ pub(in crate::http) async fn pin_task<B: Backend>(
         Err(unresolved) if !unresolved.iter().any(|one| one.failure.is_permanent()) => unresolved,
         pinned => return pinned,
     };
-    let stored = backend.images().list().await.unwrap_or_default();
+    let stored = backend.drivers().images.list().await.unwrap_or_default();
     let is_here = |image: &ImageRef| stored.iter().any(|stored| stored.image == image.untagged());
     let mut notes = Notes::new();
     for (name, container) in containers_mut(spec) {
@@ -150,8 +150,8 @@ fn kept(image: &ImageRef, failure: &Failure) -> Warning {
     }
 }
 
-async fn resolve<B: Backend>(
-    backend: &B,
+async fn resolve(
+    backend: &dyn Backend,
     timings: &Timings,
     tags: BTreeSet<ImageRef>,
 ) -> BTreeMap<ImageRef, Result<Digest, Failure>> {
@@ -160,7 +160,8 @@ async fn resolve<B: Backend>(
     let one = |image: ImageRef| {
         let late = Failure::PullFailed { detail: format!("its registry gave no answer within {after}") };
         async move {
-            let asked = timeout_at(until, patiently(backend.images(), &image, timings, until)).await;
+            let asked =
+                timeout_at(until, patiently(&*backend.drivers().images, &image, timings, until)).await;
             let digest = asked.map_or(Err(late), |asked| asked.map_err(|error| Failure::from(&error)));
             (image, digest)
         }
@@ -170,8 +171,8 @@ async fn resolve<B: Backend>(
 
 /// Asks again where the registry answers that it can't just now: a limit of requests, a gateway without a backend. That
 /// passes in seconds, and who deploys would only do the same by hand.
-async fn patiently<I: Images>(
-    images: &I,
+async fn patiently(
+    images: &dyn Images,
     image: &ImageRef,
     timings: &Timings,
     until: Instant,

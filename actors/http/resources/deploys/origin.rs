@@ -13,7 +13,6 @@ use mill_model::route::Route;
 use mill_model::{ProjectName, ProjectSpec, Timestamp};
 use mill_views::exposure::opened_routes;
 
-use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::refusal::not_proposed;
 use crate::http::server::Server;
@@ -134,8 +133,8 @@ fn renew(preview: &mut Preview, before: Option<&Preview>, grant: &Grant, now: Ti
 }
 
 /// Returns the origin of a request, with the fields that the cluster sets.
-pub(super) fn of<B: Backend>(
-    server: &Server<B>,
+pub(super) fn of(
+    server: &Server,
     grant: &Grant,
     target: &ProjectSpec,
     request: &DeployRequest,
@@ -174,8 +173,8 @@ pub(super) fn of<B: Backend>(
 }
 
 /// Records an origin in an entry of its own. If that fails, the next deploy records it.
-pub(super) async fn record<B: Backend>(
-    server: &Server<B>,
+pub(super) async fn record(
+    server: &Server,
     caller: &Caller,
     project: &ProjectName,
     origin: Option<ProjectOrigin>,

@@ -8,15 +8,14 @@ use mill_model::limits::WORKLOADS_PER_PROJECT_MAX;
 use mill_model::{ProjectName, ProjectSpec, TaskSpec};
 
 use super::images::{UnresolvedImage, check_registries, pin};
-use crate::backend::Backend;
 use crate::http::router::{Answer, Call, Router};
 
-pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+pub(in crate::http) fn serve(router: &mut Router) {
     router.serve(deploys::PULL, pull);
 }
 
-async fn pull<B: Backend>(
-    Call { server, caller, .. }: Call<B>,
+async fn pull(
+    Call { server, caller, .. }: Call,
     project: ProjectName,
     ServiceImages { images }: ServiceImages,
 ) -> Answer<ServiceImages> {
@@ -29,7 +28,7 @@ async fn pull<B: Backend>(
     let mut spec = ProjectSpec { name: project.clone(), services: vec![], tasks };
     check_registries(&server.cluster(), &caller, &spec)?;
     // Without the cluster's state, a registry that is down is an error, and no reason to keep the deployed image.
-    let pinned = pin(&server.backend, &server.timings, &Cluster::default(), &mut spec).await;
+    let pinned = pin(&*server.backend, &server.timings, &Cluster::default(), &mut spec).await;
     pinned.map_err(|unresolved| cannot_pull(&unresolved))?;
     let images =
         ServiceImages { images: spec.tasks.into_iter().map(|it| (it.name, it.container.image)).collect() };

@@ -15,16 +15,15 @@ use super::apply::{DeployIntent, begin};
 use super::begin::spec_with;
 use super::images::containers_mut;
 use super::{pushed_images, submit};
-use crate::backend::Backend;
 use crate::http::lookup;
 use crate::http::router::{Answer, Call, Router};
 
-pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+pub(in crate::http) fn serve(router: &mut Router) {
     router.serve(deploys::RELOAD, reload);
 }
 
-async fn reload<B: Backend>(
-    Call { server, caller, .. }: Call<B>,
+async fn reload(
+    Call { server, caller, .. }: Call,
     workload: Workload,
     request: DeployRequest,
 ) -> Answer<Deploy> {
@@ -33,7 +32,7 @@ async fn reload<B: Backend>(
     if target.tasks.iter().all(|task| task.name != workload.name) {
         target = spec_with(&server, &caller, &workload)?;
     }
-    let (parsed, secrets) = submit::read(&caller, &request, &cluster, server.backend.seal())?;
+    let (parsed, secrets) = submit::read(&caller, &request, &cluster, &*server.backend.drivers().seal)?;
     let sent = parsed
         .spec
         .workloads()

@@ -18,7 +18,6 @@ use mill_model::limits::SECRETS_MAX;
 use mill_model::{ProjectName, ProjectSpec, SecretBox, SecretId, WorkloadName};
 use mill_secrets::SecretIndex;
 
-use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::resources::secrets::{seal_value, store, unfit};
 use crate::http::server::Server;
@@ -32,7 +31,7 @@ impl NewSecrets {
         request: &DeployRequest,
         project: &ProjectName,
         cluster: &Cluster,
-        seal: &impl Seal,
+        seal: &dyn Seal,
     ) -> Result<Self, ApiError> {
         if request.secrets.len() > SECRETS_MAX {
             return Err(ApiError::new(Code::TooLarge, "the deploy has too many secrets")
@@ -51,7 +50,7 @@ impl NewSecrets {
     }
 
     /// Names the stored secrets that get another value.
-    pub(super) fn warnings(&self, cluster: &Cluster, seal: &impl Seal) -> Vec<Warning> {
+    pub(super) fn warnings(&self, cluster: &Cluster, seal: &dyn Seal) -> Vec<Warning> {
         let mut warnings = vec![];
         for (id, (_, value)) in self.0.iter().filter(|(_, (version, _))| *version > 1) {
             let history = format!("`mill secret history {id}` lists the versions");
@@ -72,9 +71,9 @@ impl NewSecrets {
     }
 
     /// Warns if another environment gets the secrets of production, because both are deployed with the same `.env`.
-    pub(super) fn shared_with_production<B: Backend>(
+    pub(super) fn shared_with_production(
         &self,
-        server: &Server<B>,
+        server: &Server,
         caller: &Caller,
         request: &DeployRequest,
     ) -> Option<Warning> {
@@ -85,7 +84,7 @@ impl NewSecrets {
         let mut shared = vec![];
         for (id, (_, value)) in &self.0 {
             let original = SecretId::of_project(production.clone(), id.name.clone());
-            if newest(&cluster, &original, server.backend.seal()).as_ref() == Some(value.bytes()) {
+            if newest(&cluster, &original, &*server.backend.drivers().seal).as_ref() == Some(value.bytes()) {
                 shared.push(id.name.as_str());
             }
         }
@@ -113,7 +112,7 @@ impl NewSecrets {
         known.chain(self.0.iter().map(|(id, (version, _))| (id.clone(), *version))).collect()
     }
 
-    pub(super) fn seal(&self, seal: &impl Seal) -> Result<Vec<(SecretId, Vec<u8>)>, ApiError> {
+    pub(super) fn seal(&self, seal: &dyn Seal) -> Result<Vec<(SecretId, Vec<u8>)>, ApiError> {
         self.0.iter().map(|(id, (_, value))| Ok((id.clone(), seal_value(seal, id, value)?))).collect()
     }
 
@@ -124,9 +123,9 @@ impl NewSecrets {
     }
 
     /// Sets each in an entry of its own, and pins the version that it really got.
-    pub(super) async fn store<B: Backend>(
+    pub(super) async fn store(
         &self,
-        server: &Server<B>,
+        server: &Server,
         caller: &Caller,
         target: &mut ProjectSpec,
         kept: &BTreeSet<WorkloadName>,
@@ -140,13 +139,13 @@ impl NewSecrets {
     }
 }
 
-fn newest(cluster: &Cluster, id: &SecretId, seal: &impl Seal) -> Option<SecretBox<Vec<u8>>> {
+fn newest(cluster: &Cluster, id: &SecretId, seal: &dyn Seal) -> Option<SecretBox<Vec<u8>>> {
     let secret = cluster.secret(id)?;
     seal.open(&id.to_string(), &secret.versions.get(&secret.latest)?.sealed).ok()
 }
 
 /// Returns the last version of a secret that had this value.
-fn version_with(cluster: &Cluster, id: &SecretId, value: &Value, seal: &impl Seal) -> Option<u32> {
+fn version_with(cluster: &Cluster, id: &SecretId, value: &Value, seal: &dyn Seal) -> Option<u32> {
     let label = id.to_string();
     let mut versions = cluster.secret(id)?.versions.iter().rev();
     let found = versions.find(|(_, it)| seal.open(&label, &it.sealed).is_ok_and(|old| old == *value.bytes()));

@@ -24,7 +24,6 @@ use super::{
     abstract_sockets, anonymous_volumes, grants, image_settings, mounts, origin, privileges, pushed_images,
     run_actions, volume_sizes,
 };
-use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::refusal::rejected_write;
 use crate::http::resources::routes;
@@ -32,11 +31,11 @@ use crate::http::resources::secrets::{shelf, sizes};
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
 
-pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+pub(in crate::http) fn serve(router: &mut Router) {
     router.serve(plan::PLAN, plan).serve(deploys::DEPLOY, deploy);
 }
 
-async fn plan<B: Backend>(Call { server, caller, .. }: Call<B>, mut request: DeployRequest) -> Answer<Plan> {
+async fn plan(Call { server, caller, .. }: Call, mut request: DeployRequest) -> Answer<Plan> {
     let PreparedDeploy { target, notes, warnings, secrets, kept } =
         prepare(&server, &caller, &request, Purpose::Plan).await?;
     request.keep.extend(kept);
@@ -48,10 +47,7 @@ async fn plan<B: Backend>(Call { server, caller, .. }: Call<B>, mut request: Dep
     Ok(Plan { warnings, ..plan })
 }
 
-async fn deploy<B: Backend>(
-    Call { server, caller, .. }: Call<B>,
-    mut request: DeployRequest,
-) -> Answer<Deploy> {
+async fn deploy(Call { server, caller, .. }: Call, mut request: DeployRequest) -> Answer<Deploy> {
     if request.watch.is_some_and(|time| time > DURATION_MAX) {
         return Err(ApiError::new(Code::BadRequest, "the watch period is too long").because(format!(
             "a deploy is watched for at most {}",
@@ -73,8 +69,8 @@ async fn deploy<B: Backend>(
     Ok(Deploy { warnings, ..deploy })
 }
 
-fn intent<B: Backend>(
-    server: &Server<B>,
+fn intent(
+    server: &Server,
     caller: &Caller,
     request: DeployRequest,
     target: ProjectSpec,
@@ -96,22 +92,22 @@ fn intent<B: Backend>(
 }
 
 /// Checks and pins a config of which one service is run once, and stores its secrets.
-pub(in crate::http) async fn prepare_run<B: Backend>(
-    server: &Server<B>,
+pub(in crate::http) async fn prepare_run(
+    server: &Server,
     caller: &Caller,
     request: &DeployRequest,
 ) -> Result<(ProjectSpec, Vec<Warning>), ApiError> {
     let PreparedDeploy { mut target, secrets, .. } = prepare(server, caller, request, Purpose::Run).await?;
     privileges::check(&server.cluster(), &caller.role, &target)?;
     Box::pin(create_preview(server, caller, request, &target.name)).await?;
-    let warnings = secrets.warnings(&server.cluster(), server.backend.seal());
+    let warnings = secrets.warnings(&server.cluster(), &*server.backend.drivers().seal);
     secrets.store(server, caller, &mut target, &BTreeSet::new()).await?;
     Ok((target, warnings))
 }
 
 /// Creates a preview without services, if a task comes before its first deploy. The task then yields, and its volumes expire.
-async fn create_preview<B: Backend>(
-    server: &Server<B>,
+async fn create_preview(
+    server: &Server,
     caller: &Caller,
     request: &DeployRequest,
     project: &ProjectName,
@@ -159,18 +155,18 @@ struct PreparedDeploy {
     kept: BTreeSet<WorkloadName>,
 }
 
-async fn prepare<B: Backend>(
-    server: &Server<B>,
+async fn prepare(
+    server: &Server,
     caller: &Caller,
     request: &DeployRequest,
     purpose: Purpose,
 ) -> Result<PreparedDeploy, ApiError> {
     let cluster = server.cluster();
-    let (mut parsed, secrets) = read(caller, request, &cluster, server.backend.seal())?;
+    let (mut parsed, secrets) = read(caller, request, &cluster, &*server.backend.drivers().seal)?;
     override_images(&mut parsed, request)?;
     level::apply_defaults(&mut parsed.spec, cluster.level);
     let mut warnings: Vec<_> = parsed.warnings.iter().cloned().map(Warning::from).collect();
-    warnings.extend(secrets.warnings(&cluster, server.backend.seal()));
+    warnings.extend(secrets.warnings(&cluster, &*server.backend.drivers().seal));
     warnings.extend(secrets.shared_with_production(server, caller, request));
     if purpose != Purpose::Run {
         grants::check_lifetime(&caller.grant, request)?;
@@ -187,7 +183,7 @@ async fn prepare<B: Backend>(
         return Err(ApiError { code: Code::NoImage, ..bad_config(request, &complaints.into()) }
             .hint(pushed_images::HINT));
     }
-    let pinned = pin(&server.backend, &server.timings, &cluster, &mut parsed.spec).await;
+    let pinned = pin(&*server.backend, &server.timings, &cluster, &mut parsed.spec).await;
     let mut notes = pinned.map_err(|unresolved| unresolvable(&parsed, request, &unresolved))?;
     pushed_images::note(unavailable, &mut notes);
     let ports = image_settings::main_ports(server, &cluster, &parsed, &mut notes).await;
@@ -236,12 +232,7 @@ async fn prepare<B: Backend>(
     Ok(PreparedDeploy { target, notes, warnings, secrets, kept })
 }
 
-async fn note_risks<B: Backend>(
-    server: &Server<B>,
-    cluster: &Cluster,
-    target: &ProjectSpec,
-    notes: &mut Notes,
-) {
+async fn note_risks(server: &Server, cluster: &Cluster, target: &ProjectSpec, notes: &mut Notes) {
     let unused = image_settings::unused(server, cluster, target).await;
     let conflicts = abstract_sockets::conflicts(server, cluster, target).await;
     for (name, warnings) in unused.into_iter().chain(conflicts).chain(mill_views::risks::of(cluster, target))
@@ -255,7 +246,7 @@ pub(super) fn read(
     caller: &Caller,
     request: &DeployRequest,
     cluster: &Cluster,
-    seal: &impl Seal,
+    seal: &dyn Seal,
 ) -> Result<(ValidConfig, NewSecrets), ApiError> {
     let DeployRequest { source, file, default_project, .. } = request;
     if file.len() > PATH_BYTES_MAX {
@@ -322,7 +313,7 @@ fn pin_secrets(
     })
 }
 
-pub(in crate::http) fn facts(cluster: &Cluster, spec: &ProjectSpec, seal: &impl Seal) -> ClusterFacts {
+pub(in crate::http) fn facts(cluster: &Cluster, spec: &ProjectSpec, seal: &dyn Seal) -> ClusterFacts {
     let elsewhere = cluster.projects.values().filter(|project| project.name != spec.name);
     let services = elsewhere.flat_map(|project| {
         project.services.iter().map(|(name, service)| {

@@ -18,7 +18,6 @@ use mill_model::{Bytes, NodeName, ProjectSpec, VolumeId};
 use mill_views::plan::Notes;
 
 use super::privileges::may_run;
-use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::resources::top::{self, human};
 use crate::http::resources::{replaced_data, transfers, volumes};
@@ -27,8 +26,8 @@ use crate::http::server::Server;
 /// The room that each node which answers can still reserve.
 type Rooms = BTreeMap<NodeName, Bytes>;
 
-pub(super) async fn check<B: Backend>(
-    server: &Server<B>,
+pub(super) async fn check(
+    server: &Server,
     caller: &Caller,
     target: &ProjectSpec,
     notes: &mut Notes,
@@ -84,11 +83,7 @@ pub(super) async fn check<B: Backend>(
 
 /// Counts deleted data as free, because a node removes it when it needs the space. Also returns the room below which each
 /// node does that.
-async fn rooms<B: Backend>(
-    server: &Server<B>,
-    cluster: &Cluster,
-    caller: &Caller,
-) -> Result<(Rooms, Rooms), ApiError> {
+async fn rooms(server: &Server, cluster: &Cluster, caller: &Caller) -> Result<(Rooms, Rooms), ApiError> {
     let (top, replaced) =
         tokio::join!(top::whole(server, cluster, caller), replaced_data::all(server, caller));
     let replaced = replaced?;

@@ -29,11 +29,11 @@ use crate::kit::ActorInfo;
 use crate::monitor::{problems, usage};
 use crate::recorder;
 
-pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+pub(in crate::http) fn serve(router: &mut Router) {
     router.serve(status::METRICS, page);
 }
 
-async fn page<B: Backend>(Call { server, cluster, .. }: Call<B>) -> Answer<Response> {
+async fn page(Call { server, cluster, .. }: Call) -> Answer<Response> {
     let (here, traffic, daemon, plane, counted_by_plane, mut found) = tokio::join!(
         usage::of_node(&server, &cluster),
         server.backend.traffic(),
@@ -56,7 +56,7 @@ async fn page<B: Backend>(Call { server, cluster, .. }: Call<B>) -> Answer<Respo
     node(&mut page, &view, &here, server.about.version.as_str());
     allocs(&mut page, &here);
     requests(&mut page, &traffic);
-    volumes(&mut page, &cluster, &here.node, &server.backend).await;
+    volumes(&mut page, &cluster, &here.node, &*server.backend).await;
     actors(&mut page, &[("daemon", daemon), ("plane", plane.ok())]);
     if view.role.is_leading {
         whole(&mut page, &view, &cluster);
@@ -171,7 +171,7 @@ fn requests(page: &mut Exposition, traffic: &BTreeMap<Workload, Traffic>) {
 }
 
 /// The persistent volumes of this node.
-async fn volumes(page: &mut Exposition, cluster: &Cluster, here: &NodeName, backend: &impl Backend) {
+async fn volumes(page: &mut Exposition, cluster: &Cluster, here: &NodeName, backend: &dyn Backend) {
     let own = cluster.volumes.iter().filter(|(_, volume)| volume.node_name == *here);
     let own = join_all(own.map(|(id, volume)| async move {
         let recorded = VolumeStatus { size: volume.size, ..VolumeStatus::default() };

@@ -20,8 +20,10 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use async_trait::async_trait;
 use containerd_client::services::v1 as api;
 use containerd_client::types::v1::{Process, Status};
+use futures::future::BoxFuture;
 use mill_model::{AllocId, Bytes, ContainerName, Failure, Millicores, Timestamp, Timings};
 
 use super::{
@@ -175,6 +177,7 @@ impl Runtime {
     }
 }
 
+#[async_trait]
 impl Containers for Runtime {
     fn boot(&self) -> String {
         self.shared.boot.clone()
@@ -183,7 +186,7 @@ impl Containers for Runtime {
     async fn start_when(
         &self,
         launch: &Launch,
-        may: impl Future<Output = Result<(), Failure>> + Send,
+        may: BoxFuture<'_, Result<(), Failure>>,
     ) -> Result<Running, StartError> {
         self.shared.start(launch, may).await
     }

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use async_trait::async_trait;
 use containerd_client::services::v1 as api;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared, WeakShared};
@@ -117,6 +118,7 @@ impl Store {
     }
 }
 
+#[async_trait]
 impl Images for Store {
     fn know(&self, logins: Logins) {
         self.shared.registry.know(logins);
@@ -144,7 +146,7 @@ impl Images for Store {
     async fn pull(
         &self,
         image: &ImageRef,
-        progress: impl Fn(Progress) + Send + Sync,
+        progress: &(dyn Fn(Progress) + Send + Sync),
     ) -> Result<(), PullError> {
         let name = record_name(image)?;
         if self.shared.is_ready(&name).await? {

@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use async_trait::async_trait;
 use mill_model::Ipv4Net;
 use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, eventfd, poll};
 use rustix::io::Errno;
@@ -90,6 +91,7 @@ pub(super) fn can_be_had() -> Result<(), MeshError> {
     tun::look().map_err(|source| MeshError::Tun { name: String::new(), source: Arc::new(source) })
 }
 
+#[async_trait]
 impl Mesh for TunnelMesh {
     async fn networks(&self) -> Result<Vec<Ipv4Net>, MeshError> {
         let owner = self.links.owner.clone();

@@ -115,7 +115,7 @@ impl Host {
         let pushed = self.push(image);
         let images = self.images();
         let pinned = pushed.pinned(images.resolve(&pushed).await.unwrap());
-        images.pull(&pinned, |_| {}).await.unwrap();
+        images.pull(&pinned, &|_| {}).await.unwrap();
         pinned
     }
 

@@ -232,7 +232,7 @@ fn obey(home: &Path) {
 /// - `ping ADDRESS`: whether it answers; `push ADDRESS`: whether it answers to a large packet
 /// - `fit`: the paths that take no full packets, after they were measured
 /// - `watch ADDRESS`: sends a datagram a millisecond; `watched`: for how long none was answered
-async fn serve(mesh: &impl Mesh) {
+async fn serve(mesh: &dyn Mesh) {
     let (mut watched, mut spec) = (None, None);
     for order in std::io::stdin().lock().lines() {
         let order = order.unwrap();

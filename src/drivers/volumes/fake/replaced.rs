@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use mill_model::{Bytes, Timestamp, VolumeId};
 
 use super::{FakeCopy, FakeVolumes};
@@ -9,6 +10,7 @@ use crate::files;
 use crate::volumes::standby::SYNCED;
 use crate::volumes::{NewCopy, ReplacedCopies, ReplacedCopy, StandbyCopies as _, VolumeError};
 
+#[async_trait]
 impl ReplacedCopies for FakeVolumes {
     async fn keep_replaced(
         &self,

@@ -3,6 +3,7 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
+use async_trait::async_trait;
 use mill_model::limits::DISK_RECLAIM_PERCENT;
 use mill_model::volume::{percent_full, reservable};
 use mill_model::{Bytes, Timestamp, VolumeId};
@@ -17,6 +18,7 @@ use crate::volumes::{
 };
 use crate::{error_chain, files, host};
 
+#[async_trait]
 impl ReplacedCopies for LocalVolumes {
     async fn keep_replaced(
         &self,

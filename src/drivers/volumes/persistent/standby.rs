@@ -4,6 +4,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use async_trait::async_trait;
 use mill_model::{Timestamp, VolumeId};
 
 use super::{LocalVolumes, has};
@@ -19,6 +20,7 @@ const DIVERGED: &str = "before-failover";
 /// Times that a full copy grows by a quarter while it is opened. Together they more than double it.
 const GROWTHS_MAX: usize = 4;
 
+#[async_trait]
 impl StandbyCopies for LocalVolumes {
     async fn open_standby(
         &self,

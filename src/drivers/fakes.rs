@@ -1,0 +1,85 @@
+//! Groups the fake drivers of a node.
+
+use std::sync::Arc;
+
+use mill_model::Timestamp;
+
+use crate::cdi::FakeDevices;
+use crate::clock::FakeClock;
+use crate::cloud::FakeCloud;
+use crate::containers::FakeContainers;
+use crate::datapath::FakeDatapath;
+use crate::images::FakeImages;
+use crate::node_drivers::Drivers;
+use crate::notify::FakeNotifier;
+use crate::probes::FakeProbes;
+use crate::records::FakeRecords;
+use crate::seal::FakeSeal;
+use crate::ship::FakeShipper;
+use crate::sockets::FakeSockets;
+use crate::store::FakeStores;
+use crate::volumes::{FakeScratch, FakeVolumes};
+
+/// Fakes for all [`Drivers`]. Clones share state, which outlives the actors that use it, as a machine does.
+#[derive(Debug, Clone)]
+pub struct Fakes {
+    pub containers: FakeContainers,
+    pub devices: FakeDevices,
+    pub images: FakeImages,
+    pub scratch: FakeScratch,
+    pub volumes: FakeVolumes,
+    pub cloud: FakeCloud,
+    pub notifier: FakeNotifier,
+    pub shipper: FakeShipper,
+    pub sockets: FakeSockets,
+    pub probes: FakeProbes,
+    pub clock: FakeClock,
+    pub records: FakeRecords,
+    pub datapath: FakeDatapath,
+    pub seal: FakeSeal,
+}
+
+impl Default for Fakes {
+    /// A machine that has nothing and fails at nothing, in the year 1970, which is where fake containers live.
+    fn default() -> Self {
+        Self {
+            containers: FakeContainers::default(),
+            devices: FakeDevices::default(),
+            images: FakeImages::default(),
+            scratch: FakeScratch::default(),
+            volumes: FakeVolumes::default(),
+            cloud: FakeCloud::default(),
+            notifier: FakeNotifier::default(),
+            shipper: FakeShipper::default(),
+            sockets: FakeSockets::default(),
+            probes: FakeProbes::default(),
+            clock: FakeClock::at(Timestamp(0)),
+            records: FakeRecords::default(),
+            datapath: FakeDatapath::default(),
+            seal: FakeSeal::default(),
+        }
+    }
+}
+
+impl Fakes {
+    /// Returns drivers that share their state with these fakes.
+    pub fn drivers(&self) -> Drivers {
+        Drivers {
+            containers: Arc::new(self.containers.clone()),
+            devices: Arc::new(self.devices.clone()),
+            images: Arc::new(self.images.clone()),
+            scratch: Arc::new(self.scratch.clone()),
+            volumes: Arc::new(self.volumes.clone()),
+            stores: Arc::new(FakeStores),
+            cloud: Arc::new(self.cloud.clone()),
+            notifier: Arc::new(self.notifier.clone()),
+            shipper: Arc::new(self.shipper.clone()),
+            sockets: Arc::new(self.sockets.clone()),
+            probes: Arc::new(self.probes.clone()),
+            clock: Arc::new(self.clock.clone()),
+            records: Arc::new(self.records.clone()),
+            datapath: Arc::new(self.datapath.clone()),
+            seal: Arc::new(self.seal.clone()),
+        }
+    }
+}
