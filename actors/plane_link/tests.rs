@@ -91,7 +91,7 @@ impl Launcher for Planes {
         self.started.fetch_add(1, Ordering::SeqCst);
         self.start().await;
         ended.await;
-        Ok(LaunchEnd::Fake)
+        Ok(LaunchEnd::Elsewhere)
     }
 
     async fn keep_small(&self) -> Result<(), ProcessError> {

@@ -32,9 +32,11 @@ pub trait NameServer: Debug + Send + Sync {
 }
 
 /// A name server that has every address and gets no requests.
+#[cfg(any(test, feature = "fakes"))]
 #[derive(Debug)]
 pub struct FakeNameServer;
 
+#[cfg(any(test, feature = "fakes"))]
 impl NameServer for FakeNameServer {
     fn open(&self, address: Ipv4Addr, _: Tables) -> io::Result<(SocketAddrV4, Answering)> {
         Ok((SocketAddrV4::new(address, PORT), Box::pin(std::future::pending())))

@@ -1,5 +1,5 @@
-//! Everything foreign, one folder each: a small trait in Mill's words, the real thing behind it, and a fake that can
-//! be told to fail, be slow, forget and lie.
+//! Drivers for external systems, one folder each: a trait, the real implementation, and a fake for tests that can inject
+//! errors, delays, lost state and wrong answers. Other crates get the fakes with the feature `fakes`.
 
 pub mod acme;
 pub mod bind_source;
@@ -14,6 +14,7 @@ pub mod datapath;
 pub mod disk;
 pub mod dns;
 mod error_chain;
+#[cfg(any(test, feature = "fakes"))]
 pub mod fakes;
 mod files;
 pub mod handover;

@@ -98,7 +98,7 @@ impl Planes {
 impl Launcher for Planes {
     async fn run(&self) -> Result<process::LaunchEnd, ProcessError> {
         if self.is_broken.load(Ordering::Relaxed) {
-            return Ok(process::LaunchEnd::Fake);
+            return Ok(process::LaunchEnd::Elsewhere);
         }
         let ended = self.ended.notified();
         let (config, logs, mesh) = (self.config.clone(), self.logs.clone(), self.mesh.clone());
@@ -116,7 +116,7 @@ impl Launcher for Planes {
         if let Ok(Some(())) = started.await {
             ended.await;
         }
-        Ok(process::LaunchEnd::Fake)
+        Ok(process::LaunchEnd::Elsewhere)
     }
 
     async fn keep_small(&self) -> Result<(), ProcessError> {

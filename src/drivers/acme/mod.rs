@@ -7,6 +7,7 @@
 
 mod client;
 mod dns;
+#[cfg(any(test, feature = "fakes"))]
 mod fake;
 mod revoke;
 
@@ -19,6 +20,7 @@ use thiserror::Error;
 
 pub use client::AcmeClient;
 pub use dns::{DnsError, check_dns_key};
+#[cfg(any(test, feature = "fakes"))]
 pub use fake::FakeAcme;
 
 #[async_trait]

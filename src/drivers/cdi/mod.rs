@@ -3,6 +3,7 @@
 //! The format is that of `SPEC.md` in cncf-tags/container-device-interface. Its `intelRdt` and `netDevices` aren't applied.
 
 mod devices;
+#[cfg(any(test, feature = "fakes"))]
 mod fake;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,6 +11,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 pub use devices::{Devices, HostDevices};
+#[cfg(any(test, feature = "fakes"))]
 pub use fake::FakeDevices;
 use mill_model::node::device_kind;
 use serde::Deserialize;

@@ -34,9 +34,11 @@ use crate::datapath::DatapathError;
 use crate::mesh::MeshError;
 use crate::process::signal_if;
 
+#[cfg(any(test, feature = "fakes"))]
 pub use fake::FakeSweep;
 pub use real::{CleanUpScope, MachineSweep};
 
+#[cfg(any(test, feature = "fakes"))]
 mod fake;
 mod files;
 mod owners;

@@ -1,11 +1,13 @@
 //! Wall time. Monotonic time is tokio's, so that tests pause it.
 
+#[cfg(any(test, feature = "fakes"))]
 mod fake;
 
 use std::time::SystemTime;
 
 use mill_model::Timestamp;
 
+#[cfg(any(test, feature = "fakes"))]
 pub use fake::FakeClock;
 
 /// Source of the current time.

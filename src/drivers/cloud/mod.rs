@@ -4,6 +4,7 @@
 //! error, and a request whose answer was lost does no harm.
 
 mod digitalocean;
+#[cfg(any(test, feature = "fakes"))]
 mod fake;
 mod hetzner;
 mod http;
@@ -17,6 +18,7 @@ use mill_model::{Bytes, SecretBox};
 use thiserror::Error;
 
 pub use self::http::HttpCloud;
+#[cfg(any(test, feature = "fakes"))]
 pub use fake::FakeCloud;
 pub use mill_model::cloud::{Change, VolumeListing};
 

@@ -26,6 +26,7 @@ use crate::datapath::{Attachment, Mapping};
 use crate::host::resolvers::Resolver;
 pub use attached::{ExecControl, ExecHandle, ExecOverrides, ExecRequest, ExecSession, Input, Output, Size};
 pub use error::{ContainerError, StartError, TargetError};
+#[cfg(any(test, feature = "fakes"))]
 pub use fake::{FakeContainers, Script};
 pub use rootfs::{Identity, SEED_DEADLINE, Seed};
 pub(crate) use runtime::LEASE_PREFIX as START_LEASE_PREFIX;
@@ -34,6 +35,7 @@ pub use signal::{Signal, UnknownSignal};
 
 mod attached;
 mod error;
+#[cfg(any(test, feature = "fakes"))]
 mod fake;
 pub mod managed_containerd;
 pub mod oci;

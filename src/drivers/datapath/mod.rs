@@ -53,6 +53,7 @@ use mill_model::{ContainerName, Workload};
 use thiserror::Error;
 use tokio::sync::watch;
 
+#[cfg(any(test, feature = "fakes"))]
 pub use fake::FakeDatapath;
 pub use kernel::KernelDatapath;
 pub use mapping::{Mapping, MappingError, Pair};
@@ -62,6 +63,7 @@ pub use network::{Attachment, NetworkError, PathReport, PathTargets};
 
 mod datagrams;
 mod docker;
+#[cfg(any(test, feature = "fakes"))]
 mod fake;
 mod isolation;
 mod kernel;

@@ -11,12 +11,14 @@ use std::path::{Path, PathBuf};
 use mill_wal::{FileName, Op, Source};
 use thiserror::Error;
 
+#[cfg(any(test, feature = "fakes"))]
 mod fake;
 mod real;
 
 #[cfg(test)]
 mod tests;
 
+#[cfg(any(test, feature = "fakes"))]
 pub use fake::{Crash, FakeDisk, Fault, Syncs};
 pub use real::RealDisk;
 

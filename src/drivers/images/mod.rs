@@ -18,6 +18,7 @@ pub use blobs::{Blob, BlobError, BlobFile, BlobStore};
 pub use build_cache::BuildCaches;
 pub use config::{ImageConfig, ImageHealthCheck};
 pub use error::{HelperError, InvalidImage, PullError, RedirectProblem};
+#[cfg(any(test, feature = "fakes"))]
 pub use fake::FakeImages;
 pub use layers::{LayerMatches, Patch};
 pub use logins::{CredentialHelper, CredentialHelperError, Login, Logins};
@@ -30,6 +31,7 @@ mod blobs;
 mod build_cache;
 mod config;
 mod error;
+#[cfg(any(test, feature = "fakes"))]
 mod fake;
 mod layers;
 mod logins;

@@ -1,6 +1,7 @@
 //! Defines the ingress for the plane, and its certificates for the daemon. The real ingress is in `mill-edge`.
 
 mod client_address;
+#[cfg(any(test, feature = "fakes"))]
 mod fake;
 mod own_certificate;
 
@@ -17,6 +18,7 @@ use mill_model::route::NodePort;
 use mill_model::traffic::{IngressTraffic, RequestSpan};
 
 pub use client_address::name_client;
+#[cfg(any(test, feature = "fakes"))]
 pub use fake::FakeIngress;
 pub use own_certificate::{CheckedCertificate, OwnCertificateError};
 

@@ -42,6 +42,7 @@ mod archive;
 mod capture;
 mod claim;
 mod cursor;
+#[cfg(any(test, feature = "fakes"))]
 mod fake;
 mod files;
 mod index;
@@ -69,6 +70,7 @@ use thiserror::Error;
 use tokio::sync::mpsc;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+#[cfg(any(test, feature = "fakes"))]
 pub use fake::{FakeCapture, FakeLogs};
 pub use files::FileLogs;
 pub use prune::Retention;

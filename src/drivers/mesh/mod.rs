@@ -41,6 +41,7 @@ use thiserror::Error;
 
 use crate::node_directory::NodeDirectoryError;
 
+#[cfg(any(test, feature = "fakes"))]
 pub use fake::FakeMesh;
 pub use kernel::KernelMesh;
 pub use keys::{MeshKey, MeshKeys};
@@ -48,6 +49,7 @@ pub(crate) use routes::{MTU_V6_MIN, claim, routes_of};
 pub use tunnel::TunnelMesh;
 
 mod difference;
+#[cfg(any(test, feature = "fakes"))]
 mod fake;
 mod kernel;
 mod keys;

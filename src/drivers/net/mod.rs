@@ -23,11 +23,13 @@ use mill_model::{Ipv4Net, NodeId, TlsKeyPin};
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncWrite};
 
+#[cfg(any(test, feature = "fakes"))]
 pub use fake::{FakeDatagrams, FakeNet, FakeNetwork, FakeStream};
 pub use tls::TlsNet;
 pub(crate) use tls::{names, names_address};
 pub use watched::{Stall, WatchedStream};
 
+#[cfg(any(test, feature = "fakes"))]
 mod fake;
 mod pins;
 mod tls;

@@ -1,6 +1,7 @@
 //! Sends notifications to webhooks, to Slack and by e-mail.
 
 mod destination;
+#[cfg(any(test, feature = "fakes"))]
 mod fake;
 mod network;
 #[cfg(test)]
@@ -11,6 +12,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 pub use destination::{Destination, DestinationError, MailServer};
+#[cfg(any(test, feature = "fakes"))]
 pub use fake::FakeNotifier;
 pub use network::NetworkNotifier;
 use serde_json::Value;

@@ -1,5 +1,6 @@
 //! Health checks over the network. (Those that run a program are the containers'.)
 
+#[cfg(any(test, feature = "fakes"))]
 mod fake;
 mod grpc;
 mod net;
@@ -16,6 +17,7 @@ use http::StatusCode;
 use mill_model::StatusCodes;
 use thiserror::Error;
 
+#[cfg(any(test, feature = "fakes"))]
 pub use fake::{Answer, FakeProbes};
 pub use net::NetProbes;
 

@@ -22,7 +22,7 @@ pub use lock::Lock;
 pub use said::{SAID_BYTES_MAX, append_to, keep_small, older};
 pub(crate) use socket::listens;
 pub use socket::{listen, listener};
-pub use spawn::{DetachedProcess, FakeOther, LaunchEnd, Launcher, Starter};
+pub use spawn::{DetachedProcess, LaunchEnd, Launcher, Starter};
 
 /// Lets this process open as many files as its hard limit allows. A shell gives it 1,024, which a few hundred visitors use up.
 pub fn allow_all_files() {

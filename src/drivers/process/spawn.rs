@@ -19,8 +19,6 @@ use crate::systemd;
 pub enum LaunchEnd {
     /// As the kernel tells it.
     Status(ExitStatus),
-    /// It was a test's.
-    Fake,
     /// Another process starts it and sees its end.
     Elsewhere,
 }
@@ -158,38 +156,5 @@ fn own_session(command: &mut Command) {
     // its number allocates nothing.
     unsafe {
         command.pre_exec(|| rustix::process::setsid().map(drop).map_err(io::Error::from));
-    }
-}
-
-/// A process that does nothing but be counted, for tests.
-#[derive(Debug, Clone, Default)]
-pub struct FakeOther {
-    started: Arc<AtomicUsize>,
-    end: Arc<Notify>,
-}
-
-impl FakeOther {
-    /// Returns the number of starts.
-    pub fn started(&self) -> usize {
-        self.started.load(Ordering::SeqCst)
-    }
-
-    /// Ends those that run.
-    pub fn end(&self) {
-        self.end.notify_waiters();
-    }
-}
-
-#[async_trait]
-impl Launcher for FakeOther {
-    async fn run(&self) -> Result<LaunchEnd, ProcessError> {
-        let end = self.end.notified();
-        self.started.fetch_add(1, Ordering::SeqCst);
-        end.await;
-        Ok(LaunchEnd::Fake)
-    }
-
-    async fn keep_small(&self) -> Result<(), ProcessError> {
-        Ok(())
     }
 }

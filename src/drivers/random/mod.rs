@@ -1,11 +1,14 @@
 //! Randomness, as an injected source: the kernel's in production, a seed's in tests.
 
-use std::sync::{Arc, Mutex, PoisonError};
+#[cfg(any(test, feature = "fakes"))]
+mod fake;
 
-use mill_model::SplitMix64;
 use rustix::io::Errno;
 use rustix::rand::{GetRandomFlags, getrandom};
 use thiserror::Error;
+
+#[cfg(any(test, feature = "fakes"))]
+pub use fake::SeededRandom;
 
 /// The kernel gave no random bytes.
 #[derive(Debug, Error)]
@@ -44,27 +47,6 @@ impl Random for KernelRandom {
                 Err(Errno::INTR) => {}
                 Err(error) => return Err(RandomError(error)),
             }
-        }
-        Ok(())
-    }
-}
-
-/// The same bytes for the same seed. For tests only.
-#[derive(Debug, Clone)]
-pub struct SeededRandom(Arc<Mutex<SplitMix64>>);
-
-impl SeededRandom {
-    /// A source that begins at `seed`.
-    pub fn new(seed: u64) -> Self {
-        Self(Arc::new(Mutex::new(SplitMix64(seed))))
-    }
-}
-
-impl Random for SeededRandom {
-    fn fill(&self, bytes: &mut [u8]) -> Result<(), RandomError> {
-        let mut numbers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        for chunk in bytes.chunks_mut(8) {
-            chunk.copy_from_slice(&numbers.number().to_le_bytes()[..chunk.len()]);
         }
         Ok(())
     }

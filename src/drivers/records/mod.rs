@@ -6,6 +6,7 @@
 //! costs the record of one alloc, not all.
 
 mod disk;
+#[cfg(any(test, feature = "fakes"))]
 mod fake;
 
 use std::io;
@@ -16,6 +17,7 @@ use mill_model::{AllocId, Phase};
 use thiserror::Error;
 
 pub use disk::DiskRecords;
+#[cfg(any(test, feature = "fakes"))]
 pub use fake::FakeRecords;
 
 const READ: &str = "read";

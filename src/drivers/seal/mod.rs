@@ -16,6 +16,7 @@
 mod cluster;
 mod datagrams;
 mod envelope;
+#[cfg(any(test, feature = "fakes"))]
 mod fake;
 mod nodes;
 mod root;
@@ -30,6 +31,7 @@ use crate::node_directory::NodeDirectoryError;
 
 pub use cluster::{ClusterKey, ClusterSeal};
 pub use datagrams::{DatagramSeal, SEALING_BYTES};
+#[cfg(any(test, feature = "fakes"))]
 pub use fake::FakeSeal;
 pub use nodes::{open_for_node, seal_for_nodes};
 pub use root::{RootKey, RootKeyStore, UnsealError, UnsealProgress};

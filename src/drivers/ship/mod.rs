@@ -1,6 +1,7 @@
 //! Ships the output of containers and the spans of the ingress to a collector, by OTLP or syslog.
 
 mod collector;
+#[cfg(any(test, feature = "fakes"))]
 mod fake;
 mod otlp;
 mod syslog;
@@ -13,6 +14,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 pub use collector::{Collector, CollectorError, Transport};
+#[cfg(any(test, feature = "fakes"))]
 pub use fake::FakeShipper;
 use mill_model::traffic::RequestSpan;
 use mill_model::{NodeName, Timings, Workload};

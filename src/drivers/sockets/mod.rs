@@ -7,6 +7,7 @@
 
 mod abstracts;
 mod diag;
+#[cfg(any(test, feature = "fakes"))]
 mod fake;
 mod proc;
 mod tables;
@@ -23,6 +24,7 @@ use thiserror::Error;
 
 pub use abstracts::AbstractListener;
 pub(crate) use diag::{disconnect, udp_peers};
+#[cfg(any(test, feature = "fakes"))]
 pub use fake::FakeSockets;
 pub use proc::ProcSockets;
 pub(crate) use proc::duplicate;

@@ -21,6 +21,7 @@ use thiserror::Error;
 use crate::bind_source::BindSource;
 
 pub use copies::SnapshotDirectory;
+#[cfg(any(test, feature = "fakes"))]
 pub use fake::{FakeScratch, FakeVolumes};
 pub use loopback::LoopScratch;
 pub use mill_model::volume::{Disk, NewCopy};
@@ -32,6 +33,7 @@ pub use starts::WriterStart;
 mod copies;
 mod directory;
 mod disk;
+#[cfg(any(test, feature = "fakes"))]
 mod fake;
 mod image;
 mod inspect;
