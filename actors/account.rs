@@ -8,14 +8,14 @@ use mill_model::SecretBox;
 use thiserror::Error;
 
 #[derive(Debug, Error)]
-pub(crate) enum AccountError {
+pub enum AccountError {
     #[error(transparent)]
     Missing(DataRefusal),
     #[error("the provider's token can't be decrypted")]
     Token(#[from] SealError),
 }
 
-pub(crate) fn account(cluster: &Cluster, seal: &dyn Seal) -> Result<Account, AccountError> {
+pub fn account(cluster: &Cluster, seal: &dyn Seal) -> Result<Account, AccountError> {
     let provider = cluster.provider.as_ref().ok_or(AccountError::Missing(DataRefusal::NoProvider))?;
     let token = seal.open(Provider::LABEL, &provider.sealed)?;
     let token = SecretBox::new(String::from_utf8_lossy(token.expose()).into_owned());

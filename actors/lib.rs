@@ -1,9 +1,11 @@
-//! Everything that does: actors around the deciders, one folder each.
+//! The actors of the daemon and the plane, one folder each.
 //!
-//! A room shows its neighbours a `Msg` and an address, nothing else. What a room decides is in `src/`; what it calls
-//! on the outside world is in `src/drivers`.
+//! An actor's interface is its `Msg` and its address. Its decisions are in `src/`, and its I/O is in `src/drivers`.
+//!
+//! Three folders are crates of their own, so that a change rebuilds less: `kit` below this crate, and `http` and `node` above
+//! it. Their names begin with this crate's, so the log filter `mill_actors=debug` covers them.
 
-mod account;
+pub mod account;
 pub mod agent;
 pub mod alloc;
 pub mod backend;
@@ -15,21 +17,20 @@ pub mod dispatch;
 #[cfg(test)]
 mod examples;
 pub mod gossip;
-pub mod http;
 pub mod images;
 pub mod introspect;
-mod jobs;
-mod keys;
-pub mod kit;
+pub mod jobs;
+pub mod keys;
 pub mod leader;
-mod logins;
-mod member;
+pub mod logins;
+pub mod member;
 pub mod mesh;
 pub mod metrics;
 pub mod monitor;
-pub mod node;
 pub mod plane;
 pub mod plane_link;
+#[cfg(test)]
+mod probe;
 pub mod raft;
 pub mod recipient;
 mod reconciler;
@@ -41,3 +42,5 @@ pub mod secrets;
 pub mod services;
 pub mod volumes;
 pub mod withdrawal;
+
+pub use mill_actors_kit as kit;

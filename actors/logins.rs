@@ -11,7 +11,7 @@ use mill_model::RegistryHost;
 
 /// Returns the label with which a registry's password is sealed, so that it can't be passed off as the password of
 /// another registry.
-pub(crate) fn label(host: &RegistryHost) -> String {
+pub fn label(host: &RegistryHost) -> String {
     format!("registry {host}")
 }
 

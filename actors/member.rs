@@ -59,7 +59,7 @@ pub struct Settings {
 
 /// Values that one child of the root actor publishes and others read. They outlive a restart of any child.
 #[derive(Default)]
-pub(crate) struct Channels {
+pub struct Channels {
     /// Name and certificate with which the API answers.
     pub member: watch::Sender<Option<Arc<Member>>>,
     pub log: watch::Sender<Option<Address<raft::Msg>>>,
@@ -70,7 +70,7 @@ pub(crate) struct Channels {
     pub peers: watch::Sender<Option<Peers>>,
     /// Public keys by which the mesh knows this node, the key in use first.
     pub mesh_keys: watch::Sender<Vec<MeshPublicKey>>,
-    pub keys_in_use: watch::Sender<KeysInUse>,
+    pub(crate) keys_in_use: watch::Sender<KeysInUse>,
     /// Set when the node has got its root key.
     pub is_unsealed: watch::Sender<bool>,
     pub gossip_seal: watch::Sender<DatagramSeal>,
@@ -102,7 +102,7 @@ pub(crate) struct KeysInUse {
 }
 
 /// A node that has an identity, as its background jobs see it.
-pub(crate) struct MemberContext {
+pub struct MemberContext {
     pub identity: Identity,
     /// Pin of this node's own TLS key.
     pub tls_key: TlsKeyPin,
@@ -118,14 +118,14 @@ pub(crate) struct MemberContext {
 
 /// A member with its replicated log.
 #[derive(Clone)]
-pub(crate) struct JobContext {
+pub struct JobContext {
     pub node: Arc<MemberContext>,
     pub log: LogClient,
 }
 
 impl JobContext {
     /// Starts a job as a child of `parent`.
-    pub(crate) fn spawn<J: Job>(
+    pub fn spawn<J: Job>(
         &self,
         parent: &ActorContext<impl Actor>,
         name: &str,
@@ -137,12 +137,12 @@ impl JobContext {
 }
 
 impl MemberContext {
-    pub(crate) fn cluster(&self) -> Arc<Cluster> {
+    pub fn cluster(&self) -> Arc<Cluster> {
         Arc::clone(&self.published.cluster.borrow())
     }
 
     /// Waits until the state is so.
-    pub(crate) async fn until(&self, is_so: impl FnMut(&Arc<Cluster>) -> bool) {
+    pub async fn until(&self, is_so: impl FnMut(&Arc<Cluster>) -> bool) {
         // The sender lives as long as this value.
         drop(self.published.cluster.subscribe().wait_for(is_so).await);
     }
@@ -194,11 +194,11 @@ impl MemberContext {
         drop(self.published.role.subscribe().wait_for(|role| !role.is_leading).await);
     }
 
-    pub(crate) fn now(&self) -> Timestamp {
+    pub fn now(&self) -> Timestamp {
         self.outside.drivers.clock.now()
     }
 
-    pub(crate) fn is_leading(&self) -> bool {
+    pub fn is_leading(&self) -> bool {
         self.published.role.borrow().is_leading
     }
 
@@ -214,7 +214,7 @@ impl MemberContext {
     }
 
     /// Describes this node, without the fields that some node of this state doesn't understand yet.
-    pub(crate) fn facts(&self, cluster: &Cluster) -> NodeFacts {
+    pub fn facts(&self, cluster: &Cluster) -> NodeFacts {
         let Self { identity, settings, .. } = self;
         let has_keys = cluster.level >= if identity.mesh.is_some() { MESH_KEYS } else { ROTATED_KEYS };
         NodeFacts {

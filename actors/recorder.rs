@@ -68,7 +68,7 @@ pub fn install_in_plane() {
 }
 
 /// Returns all that was counted, in the text format of Prometheus.
-pub(crate) fn render() -> String {
+pub fn render() -> String {
     RECORDER.get().map(PrometheusHandle::render).unwrap_or_default()
 }
 
@@ -78,7 +78,7 @@ pub(crate) fn run_upkeep() {
 }
 
 /// Returns the value of the label `outcome`.
-pub(crate) const fn outcome(is_success: bool) -> &'static str {
+pub const fn outcome(is_success: bool) -> &'static str {
     if is_success { "succeeded" } else { "failed" }
 }
 

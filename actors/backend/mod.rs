@@ -35,7 +35,7 @@ use crate::mesh;
 use crate::volumes::{Confirmations, VolumeProgress};
 
 /// Returns a pull in the shape of the API.
-pub(crate) fn pulling(progress: &Progress) -> Pulling {
+pub fn pulling(progress: &Progress) -> Pulling {
     let layer = |layer: &images::Layer| Layer {
         digest: layer.digest.clone(),
         bytes_done: layer.bytes_done,

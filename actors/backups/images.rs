@@ -16,7 +16,7 @@ use crate::images::ImageCopies;
 use crate::kit::Crash;
 use crate::member::MemberContext;
 
-pub(crate) async fn save(node: &MemberContext, store: &OpenStore, id: &ImageId) -> Result<(), Crash> {
+pub async fn save(node: &MemberContext, store: &OpenStore, id: &ImageId) -> Result<(), Crash> {
     let staging = Staging::new(node, "outgoing-image").await?;
     let save = async {
         ImageCopies::of(node).copy_to(id, &staging.blobs).await?;
@@ -33,7 +33,7 @@ pub(crate) async fn save(node: &MemberContext, store: &OpenStore, id: &ImageId) 
     saved.map(drop)
 }
 
-pub(crate) async fn restore(
+pub async fn restore(
     node: &MemberContext,
     store: &OpenStore,
     id: &ImageId,

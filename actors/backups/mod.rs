@@ -11,8 +11,8 @@
 //!
 //! The directory is often on a file server, which may hang. So it is touched in tasks alone, on threads that may wait for it.
 
-pub(crate) mod images;
-pub(crate) mod store;
+pub mod images;
+pub mod store;
 #[cfg(test)]
 mod tests;
 

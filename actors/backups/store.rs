@@ -17,19 +17,15 @@ use mill_fsm::{Cluster, DataRefusal};
 use mill_model::{NodeName, SecretBox, Timestamp};
 use tracing::warn;
 
-pub(crate) struct OpenStore {
+pub struct OpenStore {
     driver: Arc<dyn Stores>,
-    pub(crate) access: StoreAccess,
-    pub(crate) retry_time: Duration,
+    pub access: StoreAccess,
+    pub retry_time: Duration,
     series: String,
 }
 
 impl OpenStore {
-    pub(crate) fn of(
-        cluster: &Cluster,
-        driver: &Arc<dyn Stores>,
-        seal: &dyn Seal,
-    ) -> Result<Self, StoreError> {
+    pub fn of(cluster: &Cluster, driver: &Arc<dyn Stores>, seal: &dyn Seal) -> Result<Self, StoreError> {
         let store = cluster.backup_store.as_ref().ok_or_else(|| StoreError::failed(DataRefusal::NoStore))?;
         let unusable = |why: String| StoreError::failed(format_args!("the store's key can't be used: {why}"));
         let json =
@@ -45,16 +41,16 @@ impl OpenStore {
         })
     }
 
-    pub(crate) async fn run(&self, task: StoreTask, done: Arc<AtomicU64>) -> Result<StoreAnswer, StoreError> {
+    pub async fn run(&self, task: StoreTask, done: Arc<AtomicU64>) -> Result<StoreAnswer, StoreError> {
         let request = StoreRequest { access: self.access.clone(), task, retry_time: self.retry_time };
         self.driver.run(request, done).await
     }
 
-    pub(crate) async fn list(&self) -> Result<StoreAnswer, StoreError> {
+    pub async fn list(&self) -> Result<StoreAnswer, StoreError> {
         self.run(StoreTask::List, Arc::default()).await
     }
 
-    pub(crate) async fn save(
+    pub async fn save(
         &self,
         at: Timestamp,
         sources: Vec<SaveSource>,
@@ -64,7 +60,7 @@ impl OpenStore {
     }
 
     /// Removes expired snapshots. A failure takes nothing from the new backup, and the next one tries again.
-    pub(crate) async fn forget(&self, ids: Vec<String>) {
+    pub async fn forget(&self, ids: Vec<String>) {
         if ids.is_empty() {
             return;
         }
@@ -76,7 +72,7 @@ impl OpenStore {
 }
 
 /// Work with the store ends when this value changes.
-pub(crate) fn location(cluster: &Cluster) -> Option<String> {
+pub fn location(cluster: &Cluster) -> Option<String> {
     cluster.backup_store.as_ref().map(|store| store.location.clone())
 }
 
@@ -86,7 +82,7 @@ pub(crate) fn record_duration(is_success: bool, duration: Duration) {
 }
 
 /// All that a cluster knows. `None` if the node lacks the CA's key. A large state takes a while.
-pub(crate) fn state_backup(
+pub fn state_backup(
     cluster: &Cluster,
     keys: ClusterKeys,
     node: NodeName,

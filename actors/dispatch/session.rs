@@ -249,7 +249,7 @@ mod tests {
 
     use super::*;
     use crate::agent;
-    use crate::kit::probe::probe;
+    use crate::probe::probe;
 
     #[tokio::test(start_paused = true)]
     async fn orders_for_different_allocs_travel_at_once_and_those_for_one_in_turn() {

@@ -2,13 +2,12 @@
 
 use std::sync::{Arc, Weak};
 
+use mill_actors::monitor::Recent;
 use mill_api::rebalance::ReplicaMove;
 use mill_control::leader::DownNodes;
 use mill_fsm::Cluster;
 use mill_views::RemoteAllocs;
 use tokio::sync::Mutex;
-
-use crate::monitor::Recent;
 
 #[derive(Default)]
 pub(super) struct Caches {

@@ -68,7 +68,7 @@ impl Caller {
         }
     }
 
-    /// Returns the caller in the form that is sent to another node. It is the value of [`crate::monitor::CALLER`].
+    /// Returns the caller in the form that is sent to another node. It is the value of [`mill_actors::monitor::CALLER`].
     pub(super) fn passed_on(&self) -> HeaderValue {
         let told = match (self.token, self.address()) {
             (Some(token), Some(address)) => format!("{token} {address}"),

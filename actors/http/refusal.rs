@@ -3,14 +3,13 @@
 use axum::response::{IntoResponse as _, Response};
 use http::header::{RETRY_AFTER, WWW_AUTHENTICATE};
 use http::{HeaderValue, StatusCode};
+use mill_actors::kit::AskError;
+use mill_actors::raft::ProposeError;
 use mill_api::{ApiError, Code};
 use mill_config::HOST_TAKEN;
 use mill_fsm::quota::QuotaError;
 use mill_fsm::{NetworkRefusal, Rejected, SecretUser};
 use mill_model::DeployId;
-
-use crate::kit::AskError;
-use crate::raft::ProposeError;
 
 /// Returns a refusal as an answer.
 pub(super) fn response(error: &ApiError) -> Response {

@@ -3,6 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
+use mill_actors::kit::{ActorPath, AskError};
+use mill_actors::monitor::Observer;
+use mill_actors::raft::{self, ProposeError};
 use mill_api::{ApiError, Code};
 use mill_fsm::{Cluster, Command, CommandOutput, Rejected};
 use mill_model::{DeployId, NodeId};
@@ -14,9 +17,6 @@ use super::caches::Caches;
 use super::caller::Caller;
 use super::rate_limit::RateLimiter;
 use super::refusal::{in_trouble, not_proposed, rejected_write, unanswered};
-use crate::kit::{ActorPath, AskError};
-use crate::monitor::Observer;
-use crate::raft::{self, ProposeError};
 
 /// Shared data of all handlers. Cheap to clone.
 pub(super) struct Server {

@@ -22,8 +22,8 @@ use crate::rpc::Peers;
 
 /// The copies of the cluster's images, as one node reaches them.
 #[derive(Clone)]
-pub(crate) struct ImageCopies {
-    pub(crate) store: BlobStore,
+pub struct ImageCopies {
+    pub store: BlobStore,
     node: NodeId,
     peers: Peers,
     published: PublishedState,
@@ -31,7 +31,7 @@ pub(crate) struct ImageCopies {
 }
 
 impl ImageCopies {
-    pub(crate) fn of(member: &MemberContext) -> Self {
+    pub fn of(member: &MemberContext) -> Self {
         let MemberContext { home, identity, peers, published, timings, .. } = member;
         let store = BlobStore::in_directory(home.path());
         Self {

@@ -30,7 +30,7 @@ use tracing::{debug, info, warn};
 
 use crate::kit::{Actor, ActorContext, Address, AskError, Crash, Reply, Restart, TaskHandle, TaskPanicked};
 
-pub(crate) use copies::ImageCopies;
+pub use copies::ImageCopies;
 pub use pull_progress::PullProgress;
 
 #[derive(Debug, IntoStaticStr)]

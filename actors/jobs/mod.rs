@@ -19,7 +19,7 @@ use crate::kit::{Actor, ActorContext, ChildError};
 use crate::member::JobContext;
 
 /// Starts all jobs as children of the caller.
-pub(crate) fn start(ctx: &ActorContext<impl Actor>, context: &JobContext) -> Result<(), ChildError> {
+pub fn start(ctx: &ActorContext<impl Actor>, context: &JobContext) -> Result<(), ChildError> {
     context.spawn(ctx, "durations", durations::Durations::new)?;
     context.spawn(ctx, "image-copies", image_copies::CopyJob::new)?;
     context.spawn(ctx, "key-rotation", key_rotation::KeyRotation)?;

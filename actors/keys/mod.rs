@@ -35,11 +35,11 @@ use crate::logins;
 use crate::member::MemberContext;
 use certificate::Renewal;
 pub(crate) use rotation::{Due, newest, rotation};
-pub(crate) use signing::SigningService;
+pub use signing::SigningService;
 
 #[derive(Debug, IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
-pub(crate) enum Msg {
+pub enum Msg {
     /// The state or the condition of other nodes has changed.
     Changed,
     /// Make a CA that may become the cluster's.
@@ -63,7 +63,7 @@ pub(crate) enum Msg {
 
 /// Error of renewing the node's certificate or the cluster's keys.
 #[derive(Debug, Error)]
-pub(crate) enum RenewalError {
+pub enum RenewalError {
     #[error("the node's keys can't be read or written")]
     Home(#[from] NodeDirectoryError),
     #[error("failed to create a certificate from the node's keys")]
@@ -77,14 +77,14 @@ pub(crate) enum RenewalError {
 }
 
 /// Puts the keys into use before the node talks to others, with a new certificate if the old one ended meanwhile.
-pub(crate) fn install(node: &MemberContext, keys: &Keys) {
+pub fn install(node: &MemberContext, keys: &Keys) {
     node.channels.gossip_seal.send_replace(DatagramSeal::of(&keys.cluster));
     certificate::show(node, keys);
     // The actor's first look reports a failure and tries again.
     drop(certificate::renew_if_due(node));
 }
 
-pub(crate) struct NodeKeys {
+pub struct NodeKeys {
     node: Arc<MemberContext>,
     /// Time until the certificate is looked at again.
     look: Option<TimerHandle>,

@@ -13,8 +13,8 @@ pub(super) const LABEL: &str = "cluster";
 /// Keys that are due for replacement.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Due {
-    pub(crate) ca: bool,
-    pub(crate) cluster_key: bool,
+    pub ca: bool,
+    pub cluster_key: bool,
 }
 
 /// Returns the newest cluster key of a state. `None` stands for the first one.

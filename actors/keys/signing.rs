@@ -23,7 +23,7 @@ use crate::member::MemberContext;
 use crate::rpc::Caller;
 
 /// Signs certificates for other nodes, and unseals them.
-pub(crate) struct SigningService(pub Arc<MemberContext>);
+pub struct SigningService(pub Arc<MemberContext>);
 
 #[tonic::async_trait]
 impl Certificates for SigningService {

@@ -28,6 +28,9 @@ where
 ///
 /// One message is handled at a time. A handler that awaits for long blocks the actor, so long work belongs into
 /// [`ActorContext::spawn_task`].
+///
+/// Don't use `async_trait` here. Its lifetime bounds keep rustc from caching that the cluster state is `Send`, which doubles the
+/// build time of the actors.
 pub trait Actor: Sized + Send + 'static {
     type Msg: Message;
     /// Arguments with which the actor starts. They are cloned for every run.

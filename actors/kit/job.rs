@@ -20,7 +20,7 @@ use super::{
 const BACKOFF: [Duration; 3] = [Duration::from_secs(1), Duration::from_secs(2), Duration::from_secs(5)];
 
 /// Recurring work. The job keeps its state between runs, and loses it only if it panics.
-pub(crate) trait Job: Send + 'static {
+pub trait Job: Send + 'static {
     /// The input of one run.
     type Work: Send + 'static;
 
@@ -31,10 +31,10 @@ pub(crate) trait Job: Send + 'static {
 }
 
 /// `Ok` holds a few words on what the run has done.
-pub(crate) type JobResult = Result<String, JobError>;
+pub type JobResult = Result<String, JobError>;
 
 #[derive(Debug)]
-pub(crate) struct JobError {
+pub struct JobError {
     message: String,
     /// The shortest pause before the next run.
     retry_after: Duration,
@@ -43,27 +43,27 @@ pub(crate) struct JobError {
 }
 
 impl JobError {
-    pub(crate) fn new(message: impl Display) -> Self {
+    pub fn new(message: impl Display) -> Self {
         Self { message: message.to_string(), retry_after: Duration::ZERO, is_expected: false }
     }
 
     /// Describes a failed action with the causes of its error.
-    pub(crate) fn because(action: impl Display, error: &dyn Error) -> Self {
+    pub fn because(action: impl Display, error: &dyn Error) -> Self {
         Self::new(format_args!("{action}: {}", error_chain(error)))
     }
 
-    pub(crate) fn retry_after(self, retry_after: Duration) -> Self {
+    pub fn retry_after(self, retry_after: Duration) -> Self {
         Self { retry_after, ..self }
     }
 
-    pub(crate) fn expected(self) -> Self {
+    pub fn expected(self) -> Self {
         Self { is_expected: true, ..self }
     }
 }
 
 impl<A: Actor> ActorContext<A> {
     /// Starts a job as a child. `create` is called again after a panic.
-    pub(crate) fn spawn_job<J: Job>(
+    pub fn spawn_job<J: Job>(
         &self,
         name: &str,
         create: impl Fn() -> J + Send + Sync + 'static,
@@ -198,7 +198,7 @@ mod tests {
     use tokio::time::Instant;
 
     use super::*;
-    use crate::kit::ActorTree;
+    use crate::ActorTree;
 
     /// Returns these results, the last one first, and reports the time of each run.
     struct ScriptedJob(Vec<JobResult>, mpsc::UnboundedSender<Instant>);

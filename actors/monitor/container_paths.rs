@@ -23,14 +23,14 @@ const LOWER_MTU: &str = "lower the MTU of the node's interface to that of its ne
 
 /// The containers from which the paths are tried.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Origins {
+pub enum Origins {
     All,
     /// A VPN client blocks its own paths on purpose.
     WithoutNetAdmin,
 }
 
 /// `None`: the node has no part in a container network.
-pub(crate) async fn finding(observer: &Observer, cluster: &Cluster, origins: Origins) -> Option<Finding> {
+pub async fn finding(observer: &Observer, cluster: &Cluster, origins: Origins) -> Option<Finding> {
     cluster.settings.container_network?;
     let here = observer.node_name();
     let down = observer.down();

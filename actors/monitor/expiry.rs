@@ -15,7 +15,7 @@ use mill_views::warnings::Warning;
 const NOTICE: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// Viewers see these warnings too, so they name no token.
-pub(crate) fn warnings(cluster: &Cluster, now: Timestamp) -> Vec<Warning> {
+pub fn warnings(cluster: &Cluster, now: Timestamp) -> Vec<Warning> {
     let is_near = |end: Timestamp, notice| now < end && end.since(now) <= notice;
     let mut all = vec![];
 
@@ -62,7 +62,7 @@ pub(crate) fn warnings(cluster: &Cluster, now: Timestamp) -> Vec<Warning> {
 }
 
 /// Returns the end of the CA that a token was made with. `None` if that is the current one.
-pub(crate) fn end_of_ca(cluster: &Cluster, token: &Token) -> Option<Timestamp> {
+pub fn end_of_ca(cluster: &Cluster, token: &Token) -> Option<Timestamp> {
     let made_at = |certificate: &str| Some(Validity::of_pem(certificate).ok()?.made_at());
     let replaced_at = made_at(&cluster.ca_certificate)?;
     if replaced_at <= token.created_at {

@@ -30,7 +30,7 @@ struct Reading {
 }
 
 /// Adds this node's points of some workloads to the points of other nodes.
-pub(crate) fn sum_load(
+pub fn sum_load(
     observer: &Observer,
     others: Vec<Load>,
     is_wanted: impl Fn(&Workload) -> bool,

@@ -8,8 +8,8 @@
 //!
 //! The jobs and the API read the same [`Observer`]. The functions here know no caller: the API decides who may see their results.
 
-pub(crate) mod container_paths;
-pub(crate) mod expiry;
+pub mod container_paths;
+pub mod expiry;
 mod failover_check;
 mod load;
 mod load_history;
@@ -17,29 +17,29 @@ mod network_check;
 mod notifications;
 mod observer;
 mod other_nodes;
-pub(crate) mod problems;
+pub mod problems;
 mod records;
 mod shipping;
 mod shipping_tallies;
 mod store_check;
 mod trials;
-pub(crate) mod usage;
-pub(crate) mod volumes;
+pub mod usage;
+pub mod volumes;
 
 use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-pub(crate) use load::sum_load;
-pub(crate) use notifications::{deliver, open_receiver};
+pub use load::sum_load;
+pub use notifications::{deliver, open_receiver};
 pub use observer::Observer;
-pub(crate) use other_nodes::CALLER;
-pub(crate) use records::{Recent, Records};
-pub(crate) use shipping_tallies::shipping_warning;
+pub use other_nodes::CALLER;
+pub use records::{Recent, Records};
+pub use shipping_tallies::shipping_warning;
 
 use crate::kit::{Actor, ActorContext, ChildError, Crash, Job, Message};
 
-pub(crate) enum Msg {}
+pub enum Msg {}
 
 impl Message for Msg {
     fn name(&self) -> &'static str {
@@ -47,7 +47,7 @@ impl Message for Msg {
     }
 }
 
-pub(crate) struct Monitor(Arc<Observer>);
+pub struct Monitor(Arc<Observer>);
 
 impl Actor for Monitor {
     type Msg = Msg;

@@ -19,27 +19,27 @@ use crate::rpc::Peers;
 
 /// The sources of a node's knowledge: the replicated state, gossip, its own machine and the other nodes.
 pub struct Observer {
-    pub(crate) about: DaemonInfo,
+    pub about: DaemonInfo,
     /// `None` while the node belongs to no cluster.
-    pub(crate) member: watch::Receiver<Option<Arc<Member>>>,
-    pub(crate) published: raft::PublishedState,
+    pub member: watch::Receiver<Option<Arc<Member>>>,
+    pub published: raft::PublishedState,
     /// `None` while the node has no log.
-    pub(crate) raft: watch::Receiver<Option<Address<raft::Msg>>>,
+    pub raft: watch::Receiver<Option<Address<raft::Msg>>>,
     /// `None` while the node knows no others.
-    pub(crate) peers: watch::Receiver<Option<Peers>>,
-    pub(crate) backend: Arc<dyn Backend>,
-    pub(crate) timings: Arc<Timings>,
-    pub(crate) records: Records,
+    pub peers: watch::Receiver<Option<Peers>>,
+    pub backend: Arc<dyn Backend>,
+    pub timings: Arc<Timings>,
+    pub records: Records,
 }
 
 impl Observer {
     /// The state as it is now.
-    pub(crate) fn cluster(&self) -> Arc<Cluster> {
+    pub fn cluster(&self) -> Arc<Cluster> {
         Arc::clone(&self.published.cluster.borrow())
     }
 
     /// The state as a leader would have it, while there is none: replicas on nodes that are down aren't healthy.
-    pub(crate) fn with_losses(&self, cluster: Arc<Cluster>) -> Arc<Cluster> {
+    pub fn with_losses(&self, cluster: Arc<Cluster>) -> Arc<Cluster> {
         let down = self.down();
         let outages = self.published.outages.borrow().clone();
         match self.published.role.borrow().leader.is_some() || down.is_empty() {
@@ -49,7 +49,7 @@ impl Observer {
     }
 
     /// Data from which an answer is made.
-    pub(crate) fn view<'a>(&'a self, cluster: &'a Cluster) -> View<'a> {
+    pub fn view<'a>(&'a self, cluster: &'a Cluster) -> View<'a> {
         let role = *self.published.role.borrow();
         let halted = self.published.halted.borrow().clone();
         let jump = self.published.stamps.jump(self.timings.jump_told_for);
@@ -83,32 +83,32 @@ impl Observer {
     }
 
     /// Returns the nodes that are considered down, as far as this node knows.
-    pub(crate) fn down(&self) -> DownNodes {
+    pub fn down(&self) -> DownNodes {
         self.published.down_nodes(&self.timings)
     }
 
     /// Returns the choice of healthy replicas, as far as this node knows.
-    pub(crate) fn healthy_rotation(&self) -> Rotation {
+    pub fn healthy_rotation(&self) -> Rotation {
         Rotation::healthy_only(self.published.outages.borrow().clone())
     }
 
     /// Wall time, never before the state's.
-    pub(crate) fn now(&self) -> Timestamp {
+    pub fn now(&self) -> Timestamp {
         self.backend.now().max(self.published.cluster.borrow().time)
     }
 
     /// Returns true if an alloc belongs to another node.
-    pub(crate) fn is_elsewhere(&self, cluster: &Cluster, alloc: &Alloc) -> bool {
+    pub fn is_elsewhere(&self, cluster: &Cluster, alloc: &Alloc) -> bool {
         cluster.node_named(&self.node_name()).is_some_and(|here| here.facts.id != alloc.node)
     }
 
     /// Returns the name that this node has, or would get.
-    pub(crate) fn node_name(&self) -> NodeName {
+    pub fn node_name(&self) -> NodeName {
         let member = self.member.borrow().clone();
         member.map_or_else(|| self.about.node.clone(), |member| member.name.clone())
     }
 
-    pub(crate) fn data_dir(&self) -> PathBuf {
+    pub fn data_dir(&self) -> PathBuf {
         self.about.data_dir.clone()
     }
 

@@ -15,15 +15,11 @@ use super::observer::Observer;
 use crate::rpc::{GrpcStream, Peers};
 
 /// Header that names the original caller of a request. It is accepted only from nodes.
-pub(crate) const CALLER: HeaderName = HeaderName::from_static("mill-caller");
+pub const CALLER: HeaderName = HeaderName::from_static("mill-caller");
 
 impl Observer {
     /// Asks all other nodes at once, and returns the answers that come soon.
-    pub(crate) async fn ask_other_nodes<T, F>(
-        &self,
-        cluster: &Cluster,
-        ask: impl Fn(Api, NodeName) -> F,
-    ) -> Vec<T>
+    pub async fn ask_other_nodes<T, F>(&self, cluster: &Cluster, ask: impl Fn(Api, NodeName) -> F) -> Vec<T>
     where
         F: Future<Output = Result<T, ClientError>>,
     {
@@ -40,12 +36,12 @@ impl Observer {
     ///
     /// # Errors
     /// It is marked down, or this node knows no others.
-    pub(crate) fn api_of(&self, node: NodeId) -> Result<Api, ApiError> {
+    pub fn api_of(&self, node: NodeId) -> Result<Api, ApiError> {
         self.api_for(node, HeaderValue::from_static("local"))
     }
 
     /// The same in the name of a caller, given as the value of [`CALLER`].
-    pub(crate) fn api_for(&self, node: NodeId, caller: HeaderValue) -> Result<Api, ApiError> {
+    pub fn api_for(&self, node: NodeId, caller: HeaderValue) -> Result<Api, ApiError> {
         let peers = self.peers_to(node)?;
         let dial: Dial = Arc::new(move || {
             let peers = peers.clone();
@@ -55,13 +51,13 @@ impl Observer {
         Ok(Api::inside(name.to_string(), dial, (CALLER, caller)).with_tempo(Timings::clone(&self.timings)))
     }
 
-    pub(crate) fn peers_to(&self, node: NodeId) -> Result<Peers, ApiError> {
+    pub fn peers_to(&self, node: NodeId) -> Result<Peers, ApiError> {
         let known = self.peers.borrow().clone().filter(|_| !self.down().contains(&node));
         known.ok_or_else(|| self.silent(node, "it doesn't answer the others either"))
     }
 
     /// Returns what to tell the caller when a call to another node has failed.
-    pub(crate) fn refusal_of(&self, node: NodeId, error: ClientError) -> ApiError {
+    pub fn refusal_of(&self, node: NodeId, error: ClientError) -> ApiError {
         match error {
             ClientError::Refused(refused) => *refused,
             other => self.silent(node, &other.to_string()),
@@ -69,7 +65,7 @@ impl Observer {
     }
 
     /// Another node gives no answer.
-    pub(crate) fn silent(&self, node: NodeId, why: &str) -> ApiError {
+    pub fn silent(&self, node: NodeId, why: &str) -> ApiError {
         let name = self.view(&self.cluster()).node_name(node);
         ApiError::new(Code::Unavailable, format!("{name} doesn't answer"))
             .because(why)

@@ -10,7 +10,7 @@ use super::observer::Observer;
 use super::shipping_tallies::shipping_warning;
 use super::{expiry, usage, volumes};
 
-pub(crate) async fn of_cluster(observer: &Observer, cluster: &Cluster) -> Problems {
+pub async fn of_cluster(observer: &Observer, cluster: &Cluster) -> Problems {
     let others = observer.ask_other_nodes(cluster, |api, node| async move {
         Ok((node, api.call(status::PROBLEMS, &(), &()).await?.problems))
     });
@@ -26,14 +26,14 @@ pub(crate) async fn of_cluster(observer: &Observer, cluster: &Cluster) -> Proble
 }
 
 /// Returns the problems that every node knows of.
-pub(crate) fn of_state(view: &View<'_>) -> Vec<Problem> {
+pub fn of_state(view: &View<'_>) -> Vec<Problem> {
     let mut all = mill_views::problems::of_cluster(view, view.now);
     all.extend(expiry::warnings(view.cluster, view.now).into_iter().map(of_warning));
     all
 }
 
 /// Returns the problems that only this node knows of.
-pub(crate) async fn of_node(observer: &Observer, cluster: &Cluster) -> Vec<Problem> {
+pub async fn of_node(observer: &Observer, cluster: &Cluster) -> Vec<Problem> {
     let here = observer.node_name();
     let (volumes, disks) =
         tokio::join!(volumes::own_warnings(observer, cluster), usage::own_disk_warnings(observer));

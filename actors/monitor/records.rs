@@ -17,7 +17,7 @@ use super::shipping_tallies::ShippingTallies;
 use crate::backend::DiskUse;
 
 #[derive(Default)]
-pub(crate) struct Records {
+pub struct Records {
     pub(super) usage: Recent<TimedUsage>,
     /// The time of the first reading of the usage, from which the later ones count.
     pub(super) first_usage: OnceLock<Instant>,
@@ -26,12 +26,12 @@ pub(crate) struct Records {
     pub(super) network: watch::Sender<Vec<Warning>>,
     /// The result of the last check of the backup directory.
     pub(super) store: watch::Sender<Option<Warning>>,
-    pub(crate) shipped: ShippingTallies,
+    pub shipped: ShippingTallies,
 }
 
 impl Records {
     /// Returns the results of the checks that this node runs in the background.
-    pub(crate) fn check_warnings(&self) -> Vec<Warning> {
+    pub fn check_warnings(&self) -> Vec<Warning> {
         let mut warnings = self.network.borrow().clone();
         warnings.extend(self.store.borrow().clone());
         warnings
@@ -39,7 +39,7 @@ impl Records {
 }
 
 /// A value with the time at which it was read.
-pub(crate) struct Recent<T>(Mutex<Option<(Instant, T)>>);
+pub struct Recent<T>(Mutex<Option<(Instant, T)>>);
 
 impl<T> Default for Recent<T> {
     fn default() -> Self {
@@ -49,7 +49,7 @@ impl<T> Default for Recent<T> {
 
 impl<T: Clone> Recent<T> {
     /// Returns the last value, or reads a new one if that is too old. A request that comes during a reading waits for it.
-    pub(crate) async fn get(&self, age_max: Duration, read: impl Future<Output = T>) -> T {
+    pub async fn get(&self, age_max: Duration, read: impl Future<Output = T>) -> T {
         let mut last = self.0.lock().await;
         match last.as_ref().filter(|(at, _)| at.elapsed() < age_max) {
             Some((_, value)) => value.clone(),

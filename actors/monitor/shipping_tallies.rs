@@ -10,7 +10,7 @@ use tracing::warn;
 
 /// The work so far, for those who ask.
 #[derive(Default)]
-pub(crate) struct ShippingTallies(Mutex<[Tally; 2]>);
+pub struct ShippingTallies(Mutex<[Tally; 2]>);
 
 /// The work with lines, or with spans.
 #[derive(Default)]
@@ -23,7 +23,7 @@ pub(super) struct Tally {
 }
 
 impl ShippingTallies {
-    pub(crate) fn of(&self, node: NodeName) -> NodeShipping {
+    pub fn of(&self, node: NodeName) -> NodeShipping {
         let [lines, spans] = &*self.tallies();
         let trouble = lines.trouble.clone().or_else(|| lines.unreadable.clone());
         let trouble = trouble.or_else(|| Some(format!("traces: {}", spans.trouble.as_ref()?)));
@@ -43,6 +43,6 @@ impl ShippingTallies {
     }
 }
 
-pub(crate) fn shipping_warning(NodeShipping { node, trouble, .. }: &NodeShipping) -> Option<Warning> {
+pub fn shipping_warning(NodeShipping { node, trouble, .. }: &NodeShipping) -> Option<Warning> {
     Some(Warning::new(Alarm::Shipping, node, format!(" from {node}: {}", trouble.as_ref()?)))
 }

@@ -26,7 +26,7 @@ use super::records::TimedUsage;
 use crate::backend::DiskUse;
 
 /// Returns the resource use of all nodes that answer.
-pub(crate) async fn of_cluster(observer: &Observer, cluster: &Cluster) -> Top {
+pub async fn of_cluster(observer: &Observer, cluster: &Cluster) -> Top {
     let others = observer.ask_other_nodes(cluster, |api, _| async move { api.top().await });
     let (others, mut top) = tokio::join!(others, of_node(observer, cluster));
     others.iter().for_each(|other| add(&mut top, other));
@@ -59,7 +59,7 @@ pub(crate) async fn own_disk_warnings(observer: &Observer) -> Vec<Warning> {
 }
 
 /// Lists the kinds of data on a disk, the largest first.
-pub(crate) fn ranking(shares: &BTreeMap<String, Bytes>) -> String {
+pub fn ranking(shares: &BTreeMap<String, Bytes>) -> String {
     let mut shares: Vec<_> = shares.iter().filter(|(_, bytes)| bytes.0 > 0).collect();
     shares.sort_by_key(|(_, bytes)| Reverse(**bytes));
     let words: Vec<String> =
@@ -76,11 +76,7 @@ const fn alarm(percent: u64) -> Option<Alarm> {
 }
 
 /// Warns of a node's disk, and of that of its volumes if that is another one.
-pub(crate) fn disk_warnings(
-    node: &NodeName,
-    [first, volumes]: [Option<DiskSpace>; 2],
-    most: &str,
-) -> Vec<Warning> {
+pub fn disk_warnings(node: &NodeName, [first, volumes]: [Option<DiskSpace>; 2], most: &str) -> Vec<Warning> {
     let warning = |disk: DiskSpace, subject: &dyn Display, of: String| {
         Some(Warning::new(
             alarm(disk.percent())?,
@@ -97,7 +93,7 @@ pub(crate) fn disk_warnings(
 }
 
 /// Returns the resource use of this node and of its own allocs.
-pub(crate) async fn of_node(observer: &Observer, cluster: &Cluster) -> Top {
+pub async fn of_node(observer: &Observer, cluster: &Cluster) -> Top {
     own(observer, cluster, &fresh(observer).await)
 }
 

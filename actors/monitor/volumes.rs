@@ -18,7 +18,7 @@ use mill_views::warnings::Warning;
 use super::observer::Observer;
 
 /// Adds what only this node knows of one of its volumes.
-pub(crate) async fn measure(observer: &Observer, volume: &mut Volume) {
+pub async fn measure(observer: &Observer, volume: &mut Volume) {
     show_running(volume, observer.backend.volume_progress().backup(&volume.id()));
     // With a leader, the confirmation is a matter of moments.
     volume.unconfirmed = observer.published.role.borrow().leader.is_none()
@@ -32,7 +32,7 @@ pub(crate) async fn measure(observer: &Observer, volume: &mut Volume) {
     volume.set_aside = status.set_aside.iter().map(|path| path.display().to_string()).collect();
 }
 
-pub(crate) fn show_running(volume: &mut Volume, running: Option<RunningBackup>) {
+pub fn show_running(volume: &mut Volume, running: Option<RunningBackup>) {
     if running.is_some() {
         volume.backup.get_or_insert_default().running = running;
     }
@@ -52,7 +52,7 @@ pub(crate) async fn own_warnings(observer: &Observer, cluster: &Cluster) -> Vec<
 }
 
 /// Lists the data that failovers have left on this node, as `NODE:PATH`.
-pub(crate) async fn diverged(observer: &Observer) -> Vec<(VolumeId, String)> {
+pub async fn diverged(observer: &Observer) -> Vec<(VolumeId, String)> {
     let all = observer.backend.drivers().volumes.diverged().await.into_iter();
     all.map(|(id, path)| (id, format!("{}:{}", observer.node_name(), path.display()))).collect()
 }
@@ -63,7 +63,7 @@ fn diverged_warning(id: &VolumeId, place: &str) -> Warning {
 }
 
 /// Describes the work on volumes that keeps failing on this node.
-pub(crate) fn stuck(observer: &Observer) -> BTreeMap<VolumeId, String> {
+pub fn stuck(observer: &Observer) -> BTreeMap<VolumeId, String> {
     let here = observer.node_name();
     let stuck = observer.backend.volume_progress().stuck().into_iter();
     stuck
@@ -77,7 +77,7 @@ fn stuck_warning(id: &VolumeId, reason: &str) -> Warning {
     Warning::new(Alarm::VolumeStuck, id, format!(": {id}: {reason}")).in_project(&id.project)
 }
 
-pub(crate) fn warnings_of(volume: &Volume) -> Vec<Warning> {
+pub fn warnings_of(volume: &Volume) -> Vec<Warning> {
     let (id, Volume { node, size, .. }) = (volume.id(), volume);
     let warning =
         |alarm, detail| Warning::new(alarm, &id, format!(": {id} {detail}")).in_project(&id.project);
@@ -108,7 +108,7 @@ pub(crate) fn warnings_of(volume: &Volume) -> Vec<Warning> {
         .collect()
 }
 
-pub(crate) fn describe(view: &View<'_>, id: &VolumeId) -> Option<Volume> {
+pub fn describe(view: &View<'_>, id: &VolumeId) -> Option<Volume> {
     let cluster = view.cluster;
     let volume = cluster.volumes.get(id)?;
     let users: BTreeSet<_> = cluster.data_users(id).map(|(alloc, _)| alloc.workload.name.clone()).collect();
@@ -155,7 +155,7 @@ pub(crate) fn describe(view: &View<'_>, id: &VolumeId) -> Option<Volume> {
     })
 }
 
-pub(crate) fn node_name(cluster: &Cluster, node: NodeId) -> Option<NodeName> {
+pub fn node_name(cluster: &Cluster, node: NodeId) -> Option<NodeName> {
     cluster.nodes.get(&node).map(|node| node.facts.name.clone())
 }
 

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
+use mill_actors::backend::DaemonInfo;
+use mill_actors::kit::{ActorContext, Crash, Restart};
+use mill_actors::monitor::{Monitor, Observer, Records};
+use mill_actors_http::{self as http, Http};
 use tokio::sync::watch;
 
 use super::Node;
 use super::backend::NodeBackend;
-use crate::backend::DaemonInfo;
-use crate::http::{self, Http};
-use crate::kit::{ActorContext, Crash, Restart};
-use crate::monitor::{Monitor, Observer, Records};
 
 impl Node {
     pub(super) fn open_api(&self, ctx: &ActorContext<Self>) -> Result<(), Crash> {

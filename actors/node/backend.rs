@@ -6,6 +6,14 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::future::BoxFuture;
+use mill_actors::backend::{Backend, DiskUse, pulling};
+use mill_actors::gossip::{PeerHealth, pairs_apart};
+use mill_actors::introspect;
+use mill_actors::kit::{ActorInfo, Address, AskError, Introspect};
+use mill_actors::member::Channels;
+use mill_actors::plane::{read_peers, read_port, read_traffic};
+use mill_actors::volumes::{Confirmations, VolumeProgress};
+use mill_actors::{keys, mesh};
 use mill_api::daemon::{InitRequest, Initialized};
 use mill_api::doctor::Finding;
 use mill_api::join::{JoinCluster, JoinedCluster};
@@ -32,14 +40,6 @@ use tonic::transport::{Channel, Endpoint};
 
 use super::Msg;
 use super::disk_use;
-use crate::backend::{Backend, DiskUse, pulling};
-use crate::gossip::{PeerHealth, pairs_apart};
-use crate::introspect;
-use crate::kit::{ActorInfo, Address, AskError, Introspect};
-use crate::member::Channels;
-use crate::plane::{read_peers, read_port, read_traffic};
-use crate::volumes::{Confirmations, VolumeProgress};
-use crate::{keys, mesh};
 
 /// Looks at the machine.
 pub type Doctor = Arc<dyn Fn() -> BoxFuture<'static, Vec<Finding>> + Send + Sync>;

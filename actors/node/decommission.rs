@@ -8,6 +8,10 @@
 
 use std::collections::BTreeSet;
 
+use mill_actors::agent;
+use mill_actors::kit::{ActorContext, Address, AskError, Crash};
+use mill_actors::raft::PublishedState;
+use mill_actors::recipient::Recipient;
 use mill_control::dispatch::{Inventory, NodeEvent, Refusal};
 use mill_control::leader::session::Session;
 use mill_control::prefetch::PrefetchPlan;
@@ -20,10 +24,6 @@ use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 use super::{Msg, Node};
-use crate::agent;
-use crate::kit::{ActorContext, Address, AskError, Crash};
-use crate::raft::PublishedState;
-use crate::recipient::Recipient;
 
 /// No leader's orders come after these.
 const LAST: Term = Term(u64::MAX);
@@ -104,7 +104,7 @@ async fn empty(agent: &Address<agent::Msg>, node: NodeId, timings: &Timings) -> 
     let (sender, mut heard) = mpsc::unbounded_channel();
     let path = agent.path().clone();
     let news = Recipient::new(move |news| {
-        sender.send(news).map_err(|_| crate::kit::ActorUnavailable { path: path.clone() })
+        sender.send(news).map_err(|_| mill_actors::kit::ActorUnavailable { path: path.clone() })
     });
     let open = |reply| agent::Msg::Open { term: LAST, news, reply };
     let inventory: Result<Inventory, Refusal> = agent.ask(deadline, open).await?;

@@ -3,14 +3,13 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use mill_actors::backend::DiskUse;
 use mill_api::top::DiskSpace;
 use mill_drivers::host::{self, DiskShares, DiskSurvey};
 use mill_drivers::node_drivers::Drivers;
 use mill_drivers::volumes::{self};
 use mill_model::Bytes;
 use mill_model::limits::DISK_FILLING_PERCENT;
-
-use crate::backend::DiskUse;
 
 pub(super) async fn measure(drivers: &Drivers, home: &Path, survey: &DiskSurvey) -> DiskUse {
     let mut allocs = drivers.scratch.used().await.unwrap_or_else(|error| {

@@ -7,6 +7,8 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use mill_actors::kit::{ActorContext, AskError, Crash, Reply, TaskHandle, TaskPanicked};
+use mill_actors::raft::{self, ProposeError};
 use mill_api::daemon::{InitRequest, Initialized};
 use mill_api::token::{SECRET_BYTES, TokenKind};
 use mill_api::trust::{Fingerprint, SERVER_NAME};
@@ -21,8 +23,6 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
 use super::{Msg, Node, networks};
-use crate::kit::{ActorContext, AskError, Crash, Reply, TaskHandle, TaskPanicked};
-use crate::raft::{self, ProposeError};
 
 /// The first node of every cluster.
 pub(super) const FIRST: NodeId = NodeId(1);

@@ -7,6 +7,8 @@
 use std::error::Error as _;
 use std::sync::Arc;
 
+use mill_actors::keys::RenewalError;
+use mill_actors::kit::{ActorContext, Crash, Reply, TaskHandle, TaskPanicked, TimerHandle};
 use mill_api::client::Address;
 use mill_api::join::{Admitted, JoinCluster, JoinRequest, JoinedCluster};
 use mill_api::token::TokenKind;
@@ -20,8 +22,6 @@ use tracing::info;
 
 use super::init::on_its_way;
 use super::{Msg, Node, networks};
-use crate::keys::RenewalError;
-use crate::kit::{ActorContext, Crash, Reply, TaskHandle, TaskPanicked, TimerHandle};
 
 /// A `join` that is under way.
 pub(super) struct PendingJoin {
@@ -213,7 +213,7 @@ impl Node {
         let at = self.identity().map(Identity::address);
         let at = at.map_or_else(String::new, |at| format!(" at {at}"));
         reply.send(Err(ApiError::new(Code::Deadline, "the node was admitted, but has no cluster state yet")
-            .because(format!("the other nodes haven't reached it{at}, port {}", crate::rpc::PORT))
+            .because(format!("the other nodes haven't reached it{at}, port {}", mill_actors::rpc::PORT))
             .hint(
                 "with a mesh, allow UDP port 51820 between nodes, and all incoming traffic on mill0 (`mill \
                  doctor` on each node checks the firewall); without one, open TCP port 4401 and UDP ports \

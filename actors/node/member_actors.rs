@@ -3,6 +3,30 @@
 use std::num::NonZeroU16;
 use std::sync::Arc;
 
+use mill_actors::agent::{self, Agent};
+use mill_actors::backups::{self, Backups};
+use mill_actors::certificates::{self, Certificates};
+use mill_actors::datapath::{self, Datapath};
+use mill_actors::dispatch::AgentDirectory;
+use mill_actors::gossip::{self, Gossip};
+use mill_actors::images::ImageCopies;
+use mill_actors::introspect;
+use mill_actors::keys::{self, NodeKeys, SigningService};
+use mill_actors::kit::{ActorContext, Address, Crash, Restart};
+use mill_actors::leader::{self, Leader};
+use mill_actors::member::{JobContext, MemberContext};
+use mill_actors::metrics::{self, Metrics};
+use mill_actors::plane::ProbeTable;
+use mill_actors::plane_link::OpenRequests;
+use mill_actors::raft::{self, LogClient, Raft};
+use mill_actors::recipient::Recipient;
+use mill_actors::rpc::{self, Peers, Rpc};
+use mill_actors::runtime_probe::{self, RuntimeProbe};
+use mill_actors::secrets::SealedSecrets;
+use mill_actors::services::{self, Resolvers, Services};
+use mill_actors::volumes::{self, TransferService, Volumes};
+use mill_actors::withdrawal::{Batches, Withdrawal};
+use mill_actors::{alloc, jobs, plane_link, remote_agent};
 use mill_drivers::datapath::{MeshNet, NodeNet};
 use mill_drivers::dns;
 use mill_drivers::images::BuildCaches;
@@ -18,30 +42,6 @@ use tokio::sync::watch;
 use tonic::service::Routes;
 
 use super::{Args, Node, init};
-use crate::agent::{self, Agent};
-use crate::backups::{self, Backups};
-use crate::certificates::{self, Certificates};
-use crate::datapath::{self, Datapath};
-use crate::dispatch::AgentDirectory;
-use crate::gossip::{self, Gossip};
-use crate::images::ImageCopies;
-use crate::introspect;
-use crate::keys::{self, NodeKeys, SigningService};
-use crate::kit::{ActorContext, Address, Crash, Restart};
-use crate::leader::{self, Leader};
-use crate::member::{JobContext, MemberContext};
-use crate::metrics::{self, Metrics};
-use crate::plane::ProbeTable;
-use crate::plane_link::OpenRequests;
-use crate::raft::{self, LogClient, Raft};
-use crate::recipient::Recipient;
-use crate::rpc::{self, Peers, Rpc};
-use crate::runtime_probe::{self, RuntimeProbe};
-use crate::secrets::SealedSecrets;
-use crate::services::{self, Resolvers, Services};
-use crate::volumes::{self, TransferService, Volumes};
-use crate::withdrawal::{Batches, Withdrawal};
-use crate::{alloc, jobs, plane_link, remote_agent};
 
 /// Actors of a node that has an identity.
 pub(super) struct MemberActors {
@@ -221,7 +221,7 @@ impl Node {
             return Ok(self.link.tell(plane_link::Msg::Mesh(PlaneMesh::Nothing))?);
         }
         let link = self.link.clone();
-        let args = crate::mesh::Args {
+        let args = mill_actors::mesh::Args {
             mesh: self.args.outside.mesh.clone(),
             identity: identity.clone(),
             had_state: self.is_member,
@@ -229,7 +229,7 @@ impl Node {
             published: self.args.published.clone(),
             plane: Recipient::new(move |carry| link.tell(plane_link::Msg::Mesh(carry))),
         };
-        let mesh = ctx.spawn_child::<crate::mesh::Mesh>("mesh", args, Restart::Forever)?;
+        let mesh = ctx.spawn_child::<mill_actors::mesh::Mesh>("mesh", args, Restart::Forever)?;
         self.channels.mesh.send_replace(Some(mesh));
         Ok(())
     }

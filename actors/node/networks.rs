@@ -2,13 +2,12 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
+use mill_actors::kit::Crash;
 use mill_api::daemon::{InitRequest, MeshKind};
 use mill_api::{ApiError, Code};
 use mill_drivers::mesh::{InterfaceAddress, Mesh, MeshError};
 use mill_model::networks::{is_reachable, overlap, usual};
 use mill_model::{Ipv4Net, Networks};
-
-use crate::kit::Crash;
 
 /// The networks that are asked for, or the usual ones.
 ///

@@ -5,6 +5,7 @@
 
 use std::net::SocketAddr;
 
+use mill_actors::kit::{ActorContext, Crash, Reply};
 use mill_api::join::Admitted;
 use mill_api::recovery::{Backup, Restoration, RestoreRequest};
 use mill_api::{ApiError, Code};
@@ -21,7 +22,6 @@ use tracing::info;
 use super::init::{log_id, on_its_way};
 use super::join::AdvertisedAddress;
 use super::{Node, networks};
-use crate::kit::{ActorContext, Crash, Reply};
 
 /// A backup's cluster with this machine as its only node.
 struct MovedCluster {

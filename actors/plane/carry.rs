@@ -94,7 +94,7 @@ pub(super) fn write_peers(peers: Peers) -> Vec<v1::MeshPeerState> {
 }
 
 /// Reads the data plane's report on the other nodes of the mesh. Invalid entries are left out.
-pub(crate) fn read_peers(peers: &[v1::MeshPeerState]) -> Peers {
+pub fn read_peers(peers: &[v1::MeshPeerState]) -> Peers {
     let state = |peer: &v1::MeshPeerState| {
         let state = PeerState {
             endpoint: peer.endpoint.parse().ok(),

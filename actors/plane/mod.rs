@@ -56,10 +56,10 @@ use name_server::NameServer;
 use pause_limit::PauseLimit;
 use tunnel::Tunnel;
 
-pub(crate) use carry::read_peers;
+pub use carry::read_peers;
 pub use probes::{ProbeServer, ProbeTable};
-pub(crate) use routes::{read_port, read_traffic};
-pub use wire::UnreadableTables;
+pub use routes::{read_port, read_traffic};
+pub(crate) use wire::UnreadableTables;
 pub(crate) use wire::{LogStream, Tables, stream_name};
 
 /// Threads that may wait for the disk at once: the plane stays small, and one slow disk is one slow disk.

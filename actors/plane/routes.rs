@@ -195,7 +195,7 @@ pub(super) fn write_traffic(traffic: IngressTraffic) -> v1::TrafficResponse {
 }
 
 /// Reads the traffic figures. Entries that can't be read, because the data plane is of another version, are left out.
-pub(crate) fn read_traffic(message: &v1::TrafficResponse) -> IngressTraffic {
+pub fn read_traffic(message: &v1::TrafficResponse) -> IngressTraffic {
     let counts = |responses: &[u64], durations: &[u64], total| {
         Some(Traffic { responses: responses.try_into().ok()?, durations: durations.try_into().ok()?, total })
     };
@@ -228,7 +228,7 @@ pub(super) fn write_port(
     }
 }
 
-pub(crate) fn read_port(message: v1::PortOutcome) -> Option<PortOutcome> {
+pub fn read_port(message: v1::PortOutcome) -> Option<PortOutcome> {
     let number = NonZeroU16::new(message.number.try_into().ok()?)?;
     let protocol = if message.is_udp { Protocol::Udp } else { Protocol::Tcp };
     Some(PortOutcome {

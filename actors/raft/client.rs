@@ -9,14 +9,14 @@ use super::{Msg, ProposeError};
 use crate::kit::{Address, AskError, JobError};
 
 #[derive(Clone)]
-pub(crate) struct LogClient {
+pub struct LogClient {
     raft: Address<Msg>,
     deadline: Duration,
 }
 
 /// Reason why a command wasn't applied.
 #[derive(Debug, Error)]
-pub(crate) enum CommitError {
+pub enum CommitError {
     #[error(transparent)]
     Unanswered(#[from] AskError),
     #[error(transparent)]
@@ -24,7 +24,7 @@ pub(crate) enum CommitError {
 }
 
 impl LogClient {
-    pub(crate) const fn new(raft: Address<Msg>, deadline: Duration) -> Self {
+    pub const fn new(raft: Address<Msg>, deadline: Duration) -> Self {
         Self { raft, deadline }
     }
 

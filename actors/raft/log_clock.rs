@@ -34,7 +34,7 @@ impl Default for LogClock {
 
 impl LogClock {
     /// The time to act by, on this state.
-    pub(crate) fn now(&self, clock: &dyn Clock, timings: &Timings, cluster: &Cluster) -> Timestamp {
+    pub fn now(&self, clock: &dyn Clock, timings: &Timings, cluster: &Cluster) -> Timestamp {
         let mut inner = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let (wall, up) = (clock.now(), inner.begun.elapsed());
         let stamp =

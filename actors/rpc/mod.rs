@@ -37,7 +37,7 @@ use tonic::{Request, Status};
 use tracing::{debug, warn};
 
 pub use peers::{Peers, Unknown};
-pub(crate) use stream::{GrpcStream, PARTS_WAITING};
+pub use stream::{GrpcStream, PARTS_WAITING};
 use watchdog::{HTTP2_PING_TIMEOUT, Watchdog};
 
 use crate::kit::{Actor, ActorContext, Crash, TaskHandle, TaskPanicked};

@@ -23,16 +23,16 @@ use super::Peers;
 const PART_BYTES_MAX: usize = 64 << 10;
 
 /// Parts that wait for the line.
-pub(crate) const PARTS_WAITING: usize = 4;
+pub const PARTS_WAITING: usize = 4;
 
 /// Bytes both ways, over a call between nodes.
-pub(crate) struct GrpcStream {
+pub struct GrpcStream {
     heard: StreamReader<BoxStream<'static, io::Result<Bytes>>, Bytes>,
     said: PollSender<Bytes>,
 }
 
 impl GrpcStream {
-    pub(crate) fn new(
+    pub fn new(
         heard: impl futures::Stream<Item = Result<Bytes, Status>> + Send + 'static,
         said: mpsc::Sender<Bytes>,
     ) -> Self {
@@ -40,7 +40,7 @@ impl GrpcStream {
         Self { heard: StreamReader::new(heard), said: PollSender::new(said) }
     }
 
-    pub(crate) async fn dial(peers: Peers, node: NodeId) -> io::Result<Self> {
+    pub async fn dial(peers: Peers, node: NodeId) -> io::Result<Self> {
         let channel = peers.to(node).map_err(io::Error::other)?;
         let (said, out) = mpsc::channel(PARTS_WAITING);
         let out = ReceiverStream::new(out).map(|part| v1::ConverseRequest { part });

@@ -29,7 +29,7 @@ impl Confirmations {
     }
 
     /// Confirms a volume, and those that would have failed over with it.
-    pub(crate) fn confirm(&self, cluster: &Cluster, id: &VolumeId) {
+    pub fn confirm(&self, cluster: &Cluster, id: &VolumeId) {
         let group = cluster.standby_group(id).into_iter().map(|(other, ..)| other).chain([id]);
         self.volumes.send_modify(|volumes| volumes.extend(group.cloned()));
     }

@@ -30,7 +30,8 @@ use tokio::time::Instant;
 pub use confirmations::Confirmations;
 pub(crate) use presence::require_data;
 pub use progress::{VolumeProgress, VolumeTrouble};
-pub(crate) use service::{Connection, TransferService};
+pub(crate) use service::Connection;
+pub use service::TransferService;
 
 use crate::kit::{Actor, ActorContext, Address, Crash, Restart, TaskHandle, TaskPanicked};
 use crate::member::{JobContext, MemberContext};
@@ -42,7 +43,7 @@ const PROVIDER: &str = "provider";
 
 #[derive(IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
-pub(crate) enum Msg {
+pub enum Msg {
     Changed,
     /// A node has connected about a volume.
     Connected(Box<Connection>),
@@ -50,7 +51,7 @@ pub(crate) enum Msg {
     Identified(u64, Result<Option<service::IdentifiedConnection>, TaskPanicked>),
 }
 
-pub(crate) struct Volumes {
+pub struct Volumes {
     context: JobContext,
     limits: SharedLimits,
     children: BTreeMap<VolumeId, Address<volume::Msg>>,

@@ -22,13 +22,13 @@ pub struct VolumeProgress {
 /// Work on a volume that has failed and is retried.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VolumeTrouble {
-    pub(crate) transfer: Option<TransferId>,
+    pub transfer: Option<TransferId>,
     /// True if the node's disk has refused to create the volume.
     pub(crate) prevents_creation: bool,
     /// Names the work, such as "move from node-2".
     pub(crate) activity: String,
-    pub(crate) error: String,
-    pub(crate) failures: u32,
+    pub error: String,
+    pub failures: u32,
 }
 
 #[derive(Debug)]
@@ -40,7 +40,7 @@ pub(super) struct BackupProgress {
 
 impl VolumeProgress {
     /// Returns the counter for the bytes of a transfer. `None` if other work still has one.
-    pub(crate) fn begin_transfer(&self, id: TransferId) -> Option<Arc<AtomicU64>> {
+    pub fn begin_transfer(&self, id: TransferId) -> Option<Arc<AtomicU64>> {
         let mut all = live_entries(&self.transfers);
         if all.contains_key(&id) {
             return None;
@@ -51,12 +51,12 @@ impl VolumeProgress {
     }
 
     /// Returns the bytes that a transfer has brought to this node. `None` if nothing works on it.
-    pub(crate) fn transfer_bytes(&self, id: TransferId) -> Option<Bytes> {
+    pub fn transfer_bytes(&self, id: TransferId) -> Option<Bytes> {
         let counter = lock(&self.transfers).get(&id)?.upgrade()?;
         Some(Bytes(counter.load(Ordering::Relaxed)))
     }
 
-    pub(crate) fn backup(&self, volume: &VolumeId) -> Option<RunningBackup> {
+    pub fn backup(&self, volume: &VolumeId) -> Option<RunningBackup> {
         let progress = lock(&self.backups).get(volume)?.upgrade()?;
         let phase = *lock(&progress.phase);
         Some(RunningBackup {
@@ -66,7 +66,7 @@ impl VolumeProgress {
         })
     }
 
-    pub(crate) fn transfer_trouble(&self, id: TransferId) -> Option<VolumeTrouble> {
+    pub fn transfer_trouble(&self, id: TransferId) -> Option<VolumeTrouble> {
         self.troubles().into_iter().map(|(_, trouble)| trouble).find(|trouble| trouble.transfer == Some(id))
     }
 
@@ -76,7 +76,7 @@ impl VolumeProgress {
     }
 
     /// Returns the work that keeps failing.
-    pub(crate) fn stuck(&self) -> BTreeMap<VolumeId, VolumeTrouble> {
+    pub fn stuck(&self) -> BTreeMap<VolumeId, VolumeTrouble> {
         self.troubles().into_iter().filter(|(_, trouble)| trouble.failures >= STUCK_AFTER_FAILURES).collect()
     }
 

@@ -24,16 +24,16 @@ const BATCHES_WAITING: usize = 2;
 /// Time that a node has to name the volume. It does that at once, but its disk may be busy.
 const FIRST_MESSAGE_WITHIN: Duration = Duration::from_secs(60);
 
-pub(crate) struct TransferService(pub(crate) Address<Msg>);
+pub struct TransferService(pub Address<Msg>);
 
-pub(crate) enum Connection {
+pub enum Connection {
     /// The sending end of a move.
     Mirror(Streams<MirrorRequest, MirrorResponse>),
     /// The receiving end of syncs.
     Standby(Streams<StandbyRequest, StandbyResponse>),
 }
 
-pub(crate) struct Streams<Q, A> {
+pub struct Streams<Q, A> {
     peer: NodeId,
     pub(super) requests: Streaming<Q>,
     pub(super) answers: mpsc::Sender<Result<A, Status>>,

@@ -8,9 +8,9 @@ use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
 use mill_actors::kit::{ActorTree, Introspect, LifecycleState, TreeEnd};
-use mill_actors::node::{self, Settings};
 use mill_actors::plane;
 use mill_actors::raft::PublishedState;
+use mill_actors_node::{self as node, Settings};
 use mill_api::Api;
 use mill_api::client::ClientError;
 use mill_api::daemon::InitRequest;

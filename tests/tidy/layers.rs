@@ -21,8 +21,10 @@ const ROWS: &[&[&str]] = &[
     &["mill-volume"],
     &["mill-init", "mill-local"],
     &["mill-api", "mill-drivers", "mill-rpc"],
-    &["mill-cli", "mill-edge", "mill-store", "mill-views"],
+    &["mill-cli", "mill-edge", "mill-store", "mill-views", "mill-actors-kit"],
     &["mill-actors", "mill-sim"],
+    &["mill-actors-http"],
+    &["mill-actors-node"],
     &["mill"],
     &["mill-tests", "mill-e2e"],
 ];

@@ -37,8 +37,8 @@ pub(super) const ACTORS: Rule = Rule {
     check: |tree| {
         let mut complaints = vec![];
         for file in tree.sources().filter(|file| is_actor(*file)) {
-            let room = format!("{}/mod.rs", file.folder());
-            let room = tree.at(&room);
+            let roots = ["mod.rs", "lib.rs"].map(|name| format!("{}/{name}", file.folder()));
+            let room = roots.iter().find_map(|root| tree.at(root));
             let said: Vec<&str> = file.header().chain(room.iter().flat_map(|file| file.header())).collect();
             let missing = ANSWERS.iter().filter(|answer| !said.iter().any(|line| line.contains(**answer)));
             complaints.extend(missing.map(|answer| format!("{}: its header lacks `{answer}`", file.path)));

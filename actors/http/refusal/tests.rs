@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use mill_actors::kit::ActorPath;
 use mill_fsm::{InvariantViolation, StepState};
 use mill_model::{NodeId, Pin, TokenId};
 
 use super::*;
-use crate::kit::ActorPath;
 
 fn every_rejection() -> Vec<(Rejected, Code)> {
     let alloc = || "web-7k2f".parse().unwrap();
@@ -90,7 +90,7 @@ fn every_rejection_has_a_code_a_sentence_and_a_hint() {
 #[test]
 fn every_lost_write_says_whether_it_may_have_been_done() {
     let path = || ActorPath::from("daemon/raft".to_owned());
-    let unreachable = crate::kit::ActorUnavailable { path: path() };
+    let unreachable = mill_actors::kit::ActorUnavailable { path: path() };
     for (error, code, done) in [
         (unanswered(&AskError::Unreachable(unreachable)), Code::Unavailable, false),
         (unanswered(&AskError::Full { path: path(), waiting: 9 }), Code::Overloaded, false),

@@ -1,14 +1,14 @@
 //! Both trees of actors, and restarting one by hand.
 
+use mill_actors::kit::{ActorInfo, LifecycleState, RestartError};
 use mill_api::actors::{self, Actor, ActorError, ActorStatus, Actors, Busy, RestartActor};
 use mill_api::endpoint::EmptyAnswer;
 use mill_api::{ApiError, Code};
 
-use crate::http::router::{Answer, Call, Router};
-use crate::http::server::Server;
-use crate::kit::{ActorInfo, LifecycleState, RestartError};
+use crate::router::{Answer, Call, Router};
+use crate::server::Server;
 
-pub(in crate::http) fn serve(router: &mut Router) {
+pub(crate) fn serve(router: &mut Router) {
     router.serve(actors::GET, trees).serve(actors::RESTART, restart);
 }
 

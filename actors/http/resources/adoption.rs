@@ -17,8 +17,8 @@ use mill_model::volume::ReplicaPath;
 use mill_model::{ProjectName, VolumeId};
 use tokio::time::timeout;
 
-use crate::http::router::{Answer, Call, Router};
-use crate::http::server::Server;
+use crate::router::{Answer, Call, Router};
+use crate::server::Server;
 
 /// An engine with hundreds of containers answers within a second. One that hangs must not block a first deploy.
 const DOCKER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -26,7 +26,7 @@ const DOCKER_TIMEOUT: Duration = Duration::from_secs(5);
 /// A request returns after this time, well before its client gives up. The pull continues.
 const PREFETCH_WAIT: Duration = Duration::from_secs(20);
 
-pub(in crate::http) fn serve(router: &mut Router) {
+pub(crate) fn serve(router: &mut Router) {
     router.serve(adoption::FIND, find).serve(adoption::PREFETCH, prefetch).serve(adoption::ASSIGN, assign);
 }
 

@@ -13,12 +13,12 @@ use mill_model::schedule::{NEVER, next_time, time_zone};
 use mill_model::spec::defaults::BACKUPS_KEPT;
 
 use super::transfers::refused;
-use crate::http::router::{Answer, Call, Router};
+use crate::router::{Answer, Call, Router};
 
 /// Longest cron expression. One that lists every minute, hour and day has about 350 bytes.
 const EXPRESSION_BYTES_MAX: usize = 512;
 
-pub(in crate::http) fn serve(router: &mut Router) {
+pub(crate) fn serve(router: &mut Router) {
     router.serve(backups::SET_SCHEDULE, set);
 }
 

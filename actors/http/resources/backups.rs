@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::future::join_all;
+use mill_actors::backups::store::OpenStore;
+use mill_actors::raft::ProposeError;
 use mill_api::backups::{self, Store, StoreRequest, StoredBackup};
 use mill_api::endpoint::EmptyAnswer;
 use mill_api::secrets::Value;
@@ -25,13 +27,11 @@ use tokio::time::timeout;
 
 use super::backup_schedule;
 use super::transfers::refused;
-use crate::backups::store::OpenStore;
-use crate::http::refusal::not_proposed;
-use crate::http::router::{Answer, Call, Router};
-use crate::http::server::Server;
-use crate::raft::ProposeError;
+use crate::refusal::not_proposed;
+use crate::router::{Answer, Call, Router};
+use crate::server::Server;
 
-pub(in crate::http) fn serve(router: &mut Router) {
+pub(crate) fn serve(router: &mut Router) {
     router
         .serve(backups::LIST, list)
         .serve(backups::REQUEST, request)

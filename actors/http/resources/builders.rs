@@ -27,8 +27,8 @@ use super::deploys::images::pin_task;
 use super::deploys::pushed_images;
 use super::images::unstored;
 use super::tasks::{no_image, submit};
-use crate::http::router::{Answer, Call, Router};
-use crate::http::server::Server;
+use crate::router::{Answer, Call, Router};
+use crate::server::Server;
 
 /// The name of the task, and of its network. That has none of the project's services, as with a build under Docker.
 const NAME: &str = "mill-build";
@@ -42,7 +42,7 @@ const BUDGETED_BUILD_DISK: Bytes = Bytes(4 << 30);
 /// Bytes that one request imports. A slow disk takes a few seconds for them.
 const IMPORT_BYTES_MAX: u64 = 64 << 20;
 
-pub(in crate::http) fn serve(router: &mut Router) {
+pub(crate) fn serve(router: &mut Router) {
     router.serve(builders::START, start).serve(builders::IMPORT, import);
 }
 
@@ -157,7 +157,7 @@ async fn import(
 ) -> Answer<BlobEnd> {
     let BlobImport { builder, digest, mut offset } = request;
     let alloc = cluster.allocs.get(&builder).filter(|alloc| alloc.workload.project == project);
-    let alloc = alloc.ok_or_else(|| crate::http::lookup::no_such_task(builder.as_str()))?;
+    let alloc = alloc.ok_or_else(|| crate::lookup::no_such_task(builder.as_str()))?;
     let unreadable = |error: io::Error| {
         ApiError::new(Code::Conflict, format!("a layer can't be read from {builder}"))
             .because(error_chain(&error))

@@ -10,9 +10,9 @@ use mill_fsm::{Command, KeyRotation};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
-use crate::http::router::{Answer, Call, Router};
+use crate::router::{Answer, Call, Router};
 
-pub(in crate::http) fn serve(router: &mut Router) {
+pub(crate) fn serve(router: &mut Router) {
     router.serve(certs::LIST, list).serve(certs::ROTATE_CA, rotate);
 }
 

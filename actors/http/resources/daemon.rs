@@ -1,6 +1,7 @@
 //! The daemon about itself and its machine.
 
 use futures::FutureExt as _;
+use mill_actors::monitor::container_paths::{self, Origins};
 use mill_api::daemon::{self, Daemon, DaemonState, InitRequest, Initialized};
 use mill_api::doctor::{self, Check, Finding, Report};
 use mill_api::join::{self, JoinCluster, JoinedCluster};
@@ -12,11 +13,10 @@ use mill_model::{NodeName, Timestamp, Timings};
 use mill_views::backups;
 use mill_views::status::certificate_problems;
 
-use crate::http::router::{Answer, Call, Router};
-use crate::http::server::Server;
-use crate::monitor::container_paths::{self, Origins};
+use crate::router::{Answer, Call, Router};
+use crate::server::Server;
 
-pub(in crate::http) fn serve(router: &mut Router) {
+pub(crate) fn serve(router: &mut Router) {
     router
         .serve(daemon::GET, daemon)
         .serve(daemon::INIT, init)

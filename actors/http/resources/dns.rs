@@ -13,10 +13,10 @@ use mill_model::dns::{self as model, DOMAIN, DnsTable, Lookup};
 use mill_model::isolation::Callers;
 use mill_model::{ProjectName, Workload};
 
-use crate::http::lookup;
-use crate::http::router::{Answer, Call, Router};
+use crate::lookup;
+use crate::router::{Answer, Call, Router};
 
-pub(in crate::http) fn serve(router: &mut Router) {
+pub(crate) fn serve(router: &mut Router) {
     router.serve(mill_api::dns::EXPLAIN, explain);
 }
 

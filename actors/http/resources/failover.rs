@@ -15,8 +15,8 @@ use mill_views::View;
 use mill_views::transfers::transfer as describe;
 use tracing::warn;
 
-use crate::http::refusal::rejected_write;
-use crate::http::router::{Answer, Call, Router};
+use crate::refusal::rejected_write;
+use crate::router::{Answer, Call, Router};
 
 /// A failover that is possible now.
 struct Failover {
@@ -26,7 +26,7 @@ struct Failover {
     synced_at: Timestamp,
 }
 
-pub(in crate::http) fn serve(router: &mut Router) {
+pub(crate) fn serve(router: &mut Router) {
     router.serve(PREVIEW, preview).serve(FAIL_OVER, begin).serve(CONFIRM, confirm);
 }
 

@@ -20,9 +20,9 @@ use mill_model::{Issuer, SecretBox};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
-use crate::http::router::{Answer, Call, Router};
+use crate::router::{Answer, Call, Router};
 
-pub(in crate::http) fn serve(router: &mut Router) {
+pub(crate) fn serve(router: &mut Router) {
     router
         .serve(routes::CERTIFICATES, list)
         .serve(routes::ADD_CERTIFICATE, add)

@@ -1,5 +1,6 @@
 //! Images are pushed to the cluster, listed and deleted.
 
+use mill_actors::raft::ProposeError;
 use mill_api::endpoint::Octets;
 use mill_api::images::{self, BlobEnd, BlobPosition, Image, Images, MissingBlob, Push, PushRequest};
 use mill_api::{ApiError, Code};
@@ -11,13 +12,12 @@ use mill_fsm::{Command, Rejected};
 use mill_model::limits::{IMAGE_COPIES, MANIFEST_BYTES_MAX};
 use mill_model::{Bytes, ImageId, ImageRef, Workload};
 
-use crate::http::lookup;
-use crate::http::refusal::{not_proposed, rejected_write};
-use crate::http::router::{Answer, Call, Router};
-use crate::http::server::Server;
-use crate::raft::ProposeError;
+use crate::lookup;
+use crate::refusal::{not_proposed, rejected_write};
+use crate::router::{Answer, Call, Router};
+use crate::server::Server;
 
-pub(in crate::http) fn serve(router: &mut Router) {
+pub(crate) fn serve(router: &mut Router) {
     router
         .serve(images::LIST, list)
         .serve(images::PUSH, push)

@@ -15,12 +15,12 @@ use sha2::{Digest as _, Sha256};
 
 use super::actors::both;
 use super::{registries, secrets, tokens};
-use crate::http::caller::Caller;
-use crate::http::router::{Answer, Call, Router};
-use crate::http::server::Server;
-use crate::http::streams::progress::add_tail;
+use crate::caller::Caller;
+use crate::router::{Answer, Call, Router};
+use crate::server::Server;
+use crate::streams::progress::add_tail;
 
-pub(in crate::http) fn serve(router: &mut Router) {
+pub(crate) fn serve(router: &mut Router) {
     router.serve(inspect::GET, one);
 }
 

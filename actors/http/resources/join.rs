@@ -16,12 +16,12 @@ use mill_model::{NodeId, SecretBox, TokenId};
 use sha2::{Digest as _, Sha256};
 use tokio::time::{Instant, sleep};
 
-use crate::http::caller::Caller;
-use crate::http::refusal::key_replaced;
-use crate::http::router::{Answer, Call, Router};
-use crate::http::server::Server;
+use crate::caller::Caller;
+use crate::refusal::key_replaced;
+use crate::router::{Answer, Call, Router};
+use crate::server::Server;
 
-pub(in crate::http) fn serve(router: &mut Router) {
+pub(crate) fn serve(router: &mut Router) {
     router.serve(join::ADMIT, join);
 }
 

@@ -10,9 +10,9 @@ use mill_model::limits::IMAGE_LAYERS_MAX;
 use mill_model::{BaseLayer, ProjectName};
 
 use super::images::unstored;
-use crate::http::router::{Answer, Call, Router};
+use crate::router::{Answer, Call, Router};
 
-pub(in crate::http) fn serve(router: &mut Router) {
+pub(crate) fn serve(router: &mut Router) {
     router.serve(layers::FIND, find).serve(layers::SIGNATURE, signature).serve(layers::PATCH, patch);
 }
 

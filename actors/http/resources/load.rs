@@ -2,15 +2,15 @@
 
 use std::collections::BTreeSet;
 
+use mill_actors::monitor::sum_load;
 use mill_api::load::{self, Load, LoadPoint, LoadQuery};
 use mill_api::{ApiError, Code};
 use mill_model::traffic::DURATIONS_MS;
 use mill_model::{ProjectName, Workload, WorkloadName};
 
-use crate::http::router::{Answer, Call, Router};
-use crate::monitor::sum_load;
+use crate::router::{Answer, Call, Router};
 
-pub(in crate::http) fn serve(router: &mut Router) {
+pub(crate) fn serve(router: &mut Router) {
     router.serve(load::GET, get);
 }
 

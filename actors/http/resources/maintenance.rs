@@ -8,10 +8,10 @@ use mill_fsm::Command;
 use mill_model::ProjectName;
 use mill_model::maintenance::{MESSAGE_BYTES_MAX, Maintenance, NETWORKS_MAX, PAGE_BYTES_MAX};
 
-use crate::http::lookup;
-use crate::http::router::{Answer, Call, Router};
+use crate::lookup;
+use crate::router::{Answer, Call, Router};
 
-pub(in crate::http) fn serve(router: &mut Router) {
+pub(crate) fn serve(router: &mut Router) {
     router.serve(projects::BEGIN_MAINTENANCE, begin).serve(projects::END_MAINTENANCE, end);
 }
 

@@ -7,9 +7,9 @@ use mill_api::mesh::{self, Carrier, Mesh, MeshLink};
 use mill_drivers::mesh::{MeshBackend, PeerState};
 use mill_model::MeshPeer;
 
-use crate::http::router::{Answer, Call, Router};
+use crate::router::{Answer, Call, Router};
 
-pub(in crate::http) fn serve(router: &mut Router) {
+pub(crate) fn serve(router: &mut Router) {
     router.serve(mesh::GET, look);
 }
 

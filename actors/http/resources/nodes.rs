@@ -11,12 +11,12 @@ use mill_fsm::level::ROTATED_KEYS;
 use mill_fsm::{Cluster, Command};
 use mill_model::{NodeId, NodeName};
 
-use crate::http::caller::Caller;
-use crate::http::lookup;
-use crate::http::router::{Answer, Call, Router};
-use crate::http::server::Server;
+use crate::caller::Caller;
+use crate::lookup;
+use crate::router::{Answer, Call, Router};
+use crate::server::Server;
 
-pub(in crate::http) fn serve(router: &mut Router) {
+pub(crate) fn serve(router: &mut Router) {
     router
         .serve(nodes::LIST, list)
         .serve(nodes::LABEL, label)

@@ -1,5 +1,7 @@
 //! Adds, lists, tests and removes the receivers of notifications.
 
+use mill_actors::monitor::{deliver, open_receiver};
+use mill_actors::raft::ProposeError;
 use mill_api::endpoint::EmptyAnswer;
 use mill_api::notify::{self, Receiver, ReceiverRequest, SmtpRequest};
 use mill_api::secrets::Value;
@@ -13,13 +15,11 @@ use mill_model::SecretBox;
 use mill_model::limits::PATH_BYTES_MAX;
 use mill_model::names::ReceiverName;
 
-use crate::http::refusal::{not_proposed, rejected_write};
-use crate::http::router::{Answer, Call, Router};
-use crate::http::server::Server;
-use crate::monitor::{deliver, open_receiver};
-use crate::raft::ProposeError;
+use crate::refusal::{not_proposed, rejected_write};
+use crate::router::{Answer, Call, Router};
+use crate::server::Server;
 
-pub(in crate::http) fn serve(router: &mut Router) {
+pub(crate) fn serve(router: &mut Router) {
     router
         .serve(notify::LIST, list)
         .serve(notify::ADD, add)

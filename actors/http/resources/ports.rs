@@ -18,9 +18,9 @@ use mill_model::ports::Protocol;
 use mill_model::route::NodePort;
 use tokio::time::{sleep, timeout};
 
-use crate::http::lookup;
-use crate::http::router::{Answer, Call, Router};
-use crate::http::server::Server;
+use crate::lookup;
+use crate::router::{Answer, Call, Router};
+use crate::server::Server;
 
 /// Longest wait for a node. Right after a deploy it may still have to apply the Raft log and sync its tables to disk.
 const NODE_DEADLINE: Duration = Duration::from_secs(3);
@@ -31,7 +31,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Ports with the only addresses of their sockets.
 type WantedPorts = BTreeMap<NodePort, Vec<IpAddr>>;
 
-pub(in crate::http) fn serve(router: &mut Router) {
+pub(crate) fn serve(router: &mut Router) {
     router.serve(routes::PROJECT_PORTS, list);
 }
 

@@ -1,11 +1,11 @@
 //! Lists the problems that the caller may see.
 
+use mill_actors::monitor::problems;
 use mill_api::status::{self, Problems};
 
-use crate::http::router::{Answer, Call, Router};
-use crate::monitor::problems;
+use crate::router::{Answer, Call, Router};
 
-pub(in crate::http) fn serve(router: &mut Router) {
+pub(crate) fn serve(router: &mut Router) {
     router.serve(status::PROBLEMS, list);
 }
 

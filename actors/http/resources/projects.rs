@@ -6,10 +6,10 @@ use mill_model::ProjectName;
 use mill_model::compose::DeployedProject;
 
 use super::backups;
-use crate::http::lookup;
-use crate::http::router::{Answer, Call, Router};
+use crate::lookup;
+use crate::router::{Answer, Call, Router};
 
-pub(in crate::http) fn serve(router: &mut Router) {
+pub(crate) fn serve(router: &mut Router) {
     router
         .serve(projects::LIST, list)
         .serve(projects::HISTORY, history)

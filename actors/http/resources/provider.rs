@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use mill_actors::account::account;
+use mill_actors::raft::ProposeError;
 use mill_api::endpoint::EmptyAnswer;
 use mill_api::provider::{self, Provider, ProviderNode, ProviderRequest};
 use mill_api::volumes::{self, ReleaseRequest, Volume};
@@ -18,14 +20,12 @@ use tokio::time::timeout;
 
 use super::transfers::refused;
 use super::volumes::describe;
-use crate::account::account;
-use crate::http::lookup;
-use crate::http::refusal::not_proposed;
-use crate::http::router::{Answer, Call, Router};
-use crate::http::server::Server;
-use crate::raft::ProposeError;
+use crate::lookup;
+use crate::refusal::not_proposed;
+use crate::router::{Answer, Call, Router};
+use crate::server::Server;
 
-pub(in crate::http) fn serve(router: &mut Router) {
+pub(crate) fn serve(router: &mut Router) {
     router
         .serve(provider::GET, get)
         .serve(provider::SET, set)

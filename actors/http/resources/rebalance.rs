@@ -10,12 +10,12 @@ use mill_model::limits::MOVES_SHOWN_MAX;
 use mill_model::{AllocId, NodeId, NodeName};
 use tokio::task::JoinError;
 
-use crate::http::caches::KnownMoves;
-use crate::http::caller::Caller;
-use crate::http::router::{Answer, Call, Router};
-use crate::http::server::Server;
+use crate::caches::KnownMoves;
+use crate::caller::Caller;
+use crate::router::{Answer, Call, Router};
+use crate::server::Server;
 
-pub(in crate::http) fn serve(router: &mut Router) {
+pub(crate) fn serve(router: &mut Router) {
     router.serve(rebalance::GET, show).serve(rebalance::BEGIN, begin).serve(rebalance::STOP, stop);
 }
 

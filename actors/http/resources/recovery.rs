@@ -1,6 +1,8 @@
 //! Serves the recovery of a cluster that has lost nodes for good: by a node that leads alone, or by a backup.
 
 use futures::future::join_all;
+use mill_actors::backups::store::state_backup;
+use mill_actors::raft::{self, LogEnd};
 use mill_api::recovery::{self, Backup, Quorum, Recovery, Restoration, RestoreRequest, Voter};
 use mill_api::{ApiError, Code};
 use mill_fsm::Command;
@@ -8,13 +10,11 @@ use tokio::time::timeout;
 
 use super::daemon::{is_free, to_its_end};
 use super::join::{are_newest, newest_keys};
-use crate::backups::store::state_backup;
-use crate::http::refusal::{key_replaced, unanswered};
-use crate::http::router::{Answer, Call, Router};
-use crate::http::server::Server;
-use crate::raft::{self, LogEnd};
+use crate::refusal::{key_replaced, unanswered};
+use crate::router::{Answer, Call, Router};
+use crate::server::Server;
 
-pub(in crate::http) fn serve(router: &mut Router) {
+pub(crate) fn serve(router: &mut Router) {
     router
         .serve(recovery::QUORUM, quorum)
         .serve(recovery::RECOVER, recover)

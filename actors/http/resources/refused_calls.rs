@@ -8,8 +8,8 @@ use mill_fsm::Cluster;
 use mill_model::isolation::Callers;
 use mill_model::{Timestamp, Workload};
 
-use crate::http::caller::Caller;
-use crate::http::server::Server;
+use crate::caller::Caller;
+use crate::server::Server;
 
 /// The refused calls to and of a workload that would be refused still, at all nodes that answer. If another node asks, at this one.
 pub(super) async fn of(server: &Server, caller: &Caller, workload: &Workload) -> Vec<RefusedCalls> {

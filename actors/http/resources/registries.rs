@@ -1,6 +1,7 @@
 //! Adds, lists and removes the cluster's registry logins. A received password is sealed before it is written, and
 //! never given out again.
 
+use mill_actors::logins;
 use mill_api::endpoint::EmptyAnswer;
 use mill_api::registries::{self, RegistryInfo, SetRegistry};
 use mill_api::{ApiError, Code};
@@ -9,10 +10,9 @@ use mill_model::image::password_life;
 use mill_model::limits::{NAME_LENGTH_MAX, REGISTRY_PASSWORD_BYTES_MAX};
 use mill_model::{RegistryHost, SecretBox};
 
-use crate::http::router::{Answer, Call, Router};
-use crate::logins;
+use crate::router::{Answer, Call, Router};
 
-pub(in crate::http) fn serve(router: &mut Router) {
+pub(crate) fn serve(router: &mut Router) {
     router.serve(registries::LIST, list).serve(registries::SET, set).serve(registries::DELETE, forget);
 }
 

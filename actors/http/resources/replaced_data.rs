@@ -20,16 +20,16 @@ use mill_model::{Bytes, NodeId, VolumeId};
 use mill_volume::new_copy;
 use tokio::time::timeout;
 
-use crate::http::caller::Caller;
-use crate::http::lookup;
-use crate::http::refusal::rejected_write;
-use crate::http::router::{Answer, Call, Router};
-use crate::http::server::Server;
+use crate::caller::Caller;
+use crate::lookup;
+use crate::refusal::rejected_write;
+use crate::router::{Answer, Call, Router};
+use crate::server::Server;
 
 /// Longest wait for a node that may have a standby copy or older data. It only has to read a directory.
 const OTHER_NODE_DEADLINE: Duration = Duration::from_secs(3);
 
-pub(in crate::http) fn serve(router: &mut Router) {
+pub(crate) fn serve(router: &mut Router) {
     router
         .serve(ALL_REPLACED, list_all)
         .serve(REPLACED, list)

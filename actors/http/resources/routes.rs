@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use mill_actors::raft::ProposeError;
 use mill_api::routes::{self, HostCertificate, HostRoute, OrderFailure, RouteTraffic, ServedPort};
 use mill_api::{ApiError, Code};
 use mill_control::certificates::{exemption, renewed_at};
@@ -12,15 +13,14 @@ use mill_model::route::{ANY_HOST, PublishedPort, wildcard_above};
 use mill_model::{ProjectSpec, ServiceSpec, basic_auth};
 use mill_views::count;
 
-use crate::http::caller::Caller;
-use crate::http::refusal::not_proposed;
-use crate::http::router::{Answer, Call, Router};
-use crate::http::server::Server;
-use crate::raft::ProposeError;
+use crate::caller::Caller;
+use crate::refusal::not_proposed;
+use crate::router::{Answer, Call, Router};
+use crate::server::Server;
 
 const DEPLOY_UNSCOPED: &str = "have it deployed once with a token for all projects: later deploys keep it";
 
-pub(in crate::http) fn serve(router: &mut Router) {
+pub(crate) fn serve(router: &mut Router) {
     router.serve(routes::LIST, list).serve(routes::PORTS, ports);
 }
 

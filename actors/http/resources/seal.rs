@@ -7,11 +7,11 @@ use mill_drivers::seal::{RootKeyStore, UnsealError};
 use mill_fsm::{Author, Command};
 use tracing::warn;
 
-use crate::http::caller::Caller;
-use crate::http::router::{Answer, Call, Router};
-use crate::http::server::Server;
+use crate::caller::Caller;
+use crate::router::{Answer, Call, Router};
+use crate::server::Server;
 
-pub(in crate::http) fn serve(router: &mut Router) {
+pub(crate) fn serve(router: &mut Router) {
     router.serve(seal::GET, get).serve(seal::UNSEAL, unseal).serve(seal::SPLIT, split);
 }
 

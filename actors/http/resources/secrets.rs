@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use mill_actors::raft::ProposeError;
 use mill_api::deploys::Deploy;
 use mill_api::plan::{Warning, WarningCode};
 use mill_api::secrets::{
@@ -20,13 +21,12 @@ use mill_secrets::{SecretIndex, ValueError};
 use mill_views::deploys::by;
 
 use super::deploys::apply::{DeployIntent, begin};
-use crate::http::caller::Caller;
-use crate::http::refusal::not_proposed;
-use crate::http::router::{Answer, Call, Router};
-use crate::http::server::Server;
-use crate::raft::ProposeError;
+use crate::caller::Caller;
+use crate::refusal::not_proposed;
+use crate::router::{Answer, Call, Router};
+use crate::server::Server;
 
-pub(in crate::http) fn serve(router: &mut Router) {
+pub(crate) fn serve(router: &mut Router) {
     router
         .serve(secrets::LIST, list)
         .serve(secrets::SET, set)

@@ -6,11 +6,11 @@ use mill_api::why::{self, Why};
 use mill_model::Workload;
 
 use super::refused_calls;
-use crate::http::lookup::no_such_workload;
-use crate::http::router::{Answer, Call, Router};
-use crate::http::streams::logs::tail;
+use crate::lookup::no_such_workload;
+use crate::router::{Answer, Call, Router};
+use crate::streams::logs::tail;
 
-pub(in crate::http) fn serve(router: &mut Router) {
+pub(crate) fn serve(router: &mut Router) {
     router.serve(services::LIST, list).serve(allocs::LIST, allocs).serve(why::EXPLAIN, why);
 }
 

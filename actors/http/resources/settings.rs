@@ -7,9 +7,9 @@ use mill_model::limits::TRUSTED_PROXIES_MAX;
 use mill_model::settings::{LOG_BYTES, LOG_RETENTION_SECONDS};
 use mill_model::{ClusterSettings, Ipv4Net, NODE_TIMEOUT_SECONDS, SettingsChange};
 
-use crate::http::router::{Answer, Call, Router};
+use crate::router::{Answer, Call, Router};
 
-pub(in crate::http) fn serve(router: &mut Router) {
+pub(crate) fn serve(router: &mut Router) {
     router.serve(settings::GET, show).serve(settings::CHANGE, change);
 }
 

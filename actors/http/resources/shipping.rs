@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use mill_actors::monitor::shipping_warning;
+use mill_actors::raft::ProposeError;
 use mill_api::endpoint::EmptyAnswer;
 use mill_api::secrets::Value;
 use mill_api::shipping::{self, NodeShipping, Shipping, ShippingRequest};
@@ -15,15 +17,13 @@ use mill_model::limits::PATH_BYTES_MAX;
 use mill_model::names::NameError;
 use mill_model::{Incarnation, SecretBox, Workload};
 
-use crate::http::caller::Caller;
-use crate::http::refusal::not_proposed;
-use crate::http::router::{Answer, Call, Router};
-use crate::http::server::Server;
-use crate::http::transport::auth;
-use crate::monitor::shipping_warning;
-use crate::raft::ProposeError;
+use crate::caller::Caller;
+use crate::refusal::not_proposed;
+use crate::router::{Answer, Call, Router};
+use crate::server::Server;
+use crate::transport::auth;
 
-pub(in crate::http) fn serve(router: &mut Router) {
+pub(crate) fn serve(router: &mut Router) {
     router.serve(shipping::GET, get).serve(shipping::SET, set).serve(shipping::REMOVE, remove);
 }
 

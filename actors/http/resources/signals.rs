@@ -9,12 +9,12 @@ use mill_fsm::Command;
 use mill_model::{AllocId, ContainerName};
 
 use super::tasks::{find, replica};
-use crate::http::caller::Caller;
-use crate::http::lookup;
-use crate::http::router::{Answer, Call, Router};
-use crate::http::server::Server;
+use crate::caller::Caller;
+use crate::lookup;
+use crate::router::{Answer, Call, Router};
+use crate::server::Server;
 
-pub(in crate::http) fn serve(router: &mut Router) {
+pub(crate) fn serve(router: &mut Router) {
     router.serve(tasks::SIGNAL, signal_task).serve(allocs::SIGNAL, signal_alloc);
 }
 

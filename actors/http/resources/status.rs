@@ -1,15 +1,15 @@
 //! Shows the cluster on one page, and the description of the API.
 
+use mill_actors::monitor::expiry;
 use mill_api::status::{self, Alarm, Status};
 use mill_fsm::Cluster;
 
 use super::{top, volumes};
-use crate::http::caller::Caller;
-use crate::http::router::{Answer, Call, Router};
-use crate::http::server::Server;
-use crate::monitor::expiry;
+use crate::caller::Caller;
+use crate::router::{Answer, Call, Router};
+use crate::server::Server;
 
-pub(in crate::http) fn serve(router: &mut Router) {
+pub(crate) fn serve(router: &mut Router) {
     router.serve(status::GET, status).serve(status::OPENAPI, openapi);
 }
 

@@ -20,14 +20,14 @@ use super::deploys::images::{UnresolvedImage, check_registries, pin_task};
 use super::deploys::submit::{facts, prepare_run};
 use super::deploys::{grants, privileges, pushed_images};
 use super::secrets::shelf;
-use crate::http::caller::Caller;
-use crate::http::lookup;
-use crate::http::lookup::{no_such_task, no_such_workload};
-use crate::http::refusal::not_proposed;
-use crate::http::router::{Answer, Call, Router};
-use crate::http::server::Server;
+use crate::caller::Caller;
+use crate::lookup;
+use crate::lookup::{no_such_task, no_such_workload};
+use crate::refusal::not_proposed;
+use crate::router::{Answer, Call, Router};
+use crate::server::Server;
 
-pub(in crate::http) fn serve(router: &mut Router) {
+pub(crate) fn serve(router: &mut Router) {
     router
         .serve(tasks::LIST, list)
         .serve(tasks::SPAWN, spawn)
@@ -159,10 +159,10 @@ pub(super) fn replica(cluster: &Cluster, name: &str) -> Option<ApiError> {
     };
     let alloc = cluster.allocs.values().find(|alloc| !alloc.is_task && is_meant(alloc))?;
     let rejected = mill_fsm::Rejected::Replica(alloc.id.clone());
-    Some(not_proposed(crate::raft::ProposeError::Rejected(rejected)))
+    Some(not_proposed(mill_actors::raft::ProposeError::Rejected(rejected)))
 }
 
-pub(in crate::http) fn find(server: &Server, cluster: &Cluster, name: &str) -> Result<AllocId, ApiError> {
+pub(crate) fn find(server: &Server, cluster: &Cluster, name: &str) -> Result<AllocId, ApiError> {
     let allocs = mill_views::tasks::ids(&server.view(cluster)).into_iter().collect();
     match (NameIndex { allocs, ..NameIndex::default() }).resolve(name) {
         Ok(Target::Alloc(id)) => Ok(id),

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mill_actors::monitor::expiry;
 use mill_api::names::closest;
 use mill_api::token::{SECRET_BYTES, TokenKind};
 use mill_api::tokens::{self, CreateToken, CreatedToken, TokenInfo, Whoami};
@@ -15,11 +16,10 @@ use mill_model::grant::Grant;
 use mill_model::limits::{DURATION_MAX, GRANT_ENTRIES_MAX, TOKEN_PROJECTS_MAX};
 use mill_model::{Role, RoleName, Timestamp, TokenId, TokenName};
 
-use crate::http::router::{Answer, Call, Router};
-use crate::http::server::Server;
-use crate::monitor::expiry;
+use crate::router::{Answer, Call, Router};
+use crate::server::Server;
 
-pub(in crate::http) fn serve(router: &mut Router) {
+pub(crate) fn serve(router: &mut Router) {
     router
         .serve(tokens::WHOAMI, whoami)
         .serve(tokens::LIST, list)

@@ -1,16 +1,16 @@
 //! Shows the resource use of nodes and allocs.
 
+use mill_actors::monitor::usage;
 use mill_api::top::{self, Top, TopAlloc, TopNode};
 use mill_fsm::Cluster;
 use mill_model::Bytes;
 use mill_model::text::space;
 
-use crate::http::caller::Caller;
-use crate::http::router::{Answer, Call, Router};
-use crate::http::server::Server;
-use crate::monitor::usage;
+use crate::caller::Caller;
+use crate::router::{Answer, Call, Router};
+use crate::server::Server;
 
-pub(in crate::http) fn serve(router: &mut Router) {
+pub(crate) fn serve(router: &mut Router) {
     router.serve(top::GET, look);
 }
 
@@ -19,7 +19,7 @@ async fn look(Call { server, caller, cluster, .. }: Call) -> Answer<Top> {
 }
 
 /// The resource use of all nodes that answer. If another node asks, of this one.
-pub(in crate::http) async fn whole(server: &Server, cluster: &Cluster, caller: &Caller) -> Top {
+pub(crate) async fn whole(server: &Server, cluster: &Cluster, caller: &Caller) -> Top {
     if caller.is_passed_on {
         usage::of_node(server, cluster).await
     } else {

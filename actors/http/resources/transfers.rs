@@ -13,9 +13,9 @@ use mill_views::standbys::failover_hint;
 use tokio::time::timeout;
 
 use super::backups;
-use crate::http::lookup;
-use crate::http::refusal::rejected_write;
-use crate::http::router::{Answer, Call, Router};
+use crate::lookup;
+use crate::refusal::rejected_write;
+use crate::router::{Answer, Call, Router};
 
 /// Active transfers in the projects of one project-scoped token. It leaves room for other projects.
 const SCOPED_TRANSFERS_MAX: usize = TRANSFERS_MAX / 4;
@@ -23,11 +23,11 @@ const SCOPED_TRANSFERS_MAX: usize = TRANSFERS_MAX / 4;
 /// Slots that no project-scoped token gets, so that drains and an admin's restores can always begin.
 const RESERVED_TRANSFERS: usize = TRANSFERS_MAX / 4;
 
-pub(in crate::http) fn serve(router: &mut Router) {
+pub(crate) fn serve(router: &mut Router) {
     router.serve(transfers::BEGIN, begin).serve(transfers::GET, get).serve(transfers::CANCEL, cancel);
 }
 
-pub(in crate::http) fn refused(refusal: &DataRefusal) -> ApiError {
+pub(crate) fn refused(refusal: &DataRefusal) -> ApiError {
     let (code, hint) = match refusal {
         DataRefusal::InTransfer(id) => {
             (Code::Conflict, format!("wait for it to finish, or `mill volume cancel {id}`"))

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use futures::future::join_all;
+use mill_actors::monitor::volumes::{diverged, measure, node_name, show_running, stuck, warnings_of};
 use mill_api::volumes::{self, Volume};
 use mill_api::{ApiError, Code};
 use mill_control::leader::transfers::due_moves;
@@ -10,13 +11,12 @@ use mill_fsm::{Cluster, Command, Rejected};
 use mill_model::VolumeId;
 use mill_views::View;
 
-use crate::http::caller::Caller;
-use crate::http::refusal::rejected_write;
-use crate::http::router::{Answer, Call, Router};
-use crate::http::server::Server;
-use crate::monitor::volumes::{diverged, measure, node_name, show_running, stuck, warnings_of};
+use crate::caller::Caller;
+use crate::refusal::rejected_write;
+use crate::router::{Answer, Call, Router};
+use crate::server::Server;
 
-pub(in crate::http) fn serve(router: &mut Router) {
+pub(crate) fn serve(router: &mut Router) {
     router
         .serve(volumes::LIST, list)
         .serve(volumes::GET, get)
@@ -95,7 +95,7 @@ pub(super) async fn warnings(server: &Server, cluster: &Cluster, caller: &Caller
 }
 
 pub(super) fn describe(view: &View<'_>, id: &VolumeId) -> Answer<Volume> {
-    crate::monitor::volumes::describe(view, id)
+    mill_actors::monitor::volumes::describe(view, id)
         .ok_or_else(|| rejected_write(&Rejected::NoSuchVolume(id.clone())))
 }
 

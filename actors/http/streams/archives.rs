@@ -22,11 +22,11 @@ use mill_model::{Bytes, ContainerName};
 use tokio::time::timeout;
 
 use super::exec::{accept, close_with};
-use crate::http::caller::Caller;
-use crate::http::router::{Answer, Call, Router};
-use crate::http::server::Server;
+use crate::caller::Caller;
+use crate::router::{Answer, Call, Router};
+use crate::server::Server;
 
-pub(in crate::http) fn serve(router: &mut Router) {
+pub(crate) fn serve(router: &mut Router) {
     router.serve(archives::COPY, copy);
 }
 

@@ -13,7 +13,7 @@ use mill_model::{AllocId, Incarnation, NodeId};
 use tokio::time::sleep;
 
 use super::merge::Cursor;
-use crate::http::server::Server;
+use crate::server::Server;
 
 /// Output of an alloc that another node has, and what is needed to ask for more.
 struct Elsewhere {

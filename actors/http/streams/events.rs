@@ -10,9 +10,9 @@ use mill_api::events::{self, Event, EventQuery};
 use mill_fsm::Cluster;
 
 use super::{ClientDisconnect, EventResponse, answer, last_number};
-use crate::http::router::{Answer, Call, Reply, Router};
+use crate::router::{Answer, Call, Reply, Router};
 
-pub(in crate::http) fn serve(router: &mut Router) {
+pub(crate) fn serve(router: &mut Router) {
     router.serve(events::LIST, list_or_follow::<Event>).serve(audit::LIST, list_or_follow::<AuditRecord>);
 }
 

@@ -31,11 +31,11 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::{Instant, interval, sleep_until, timeout};
 
 use super::replica;
-use crate::http::caller::Caller;
-use crate::http::router::{Answer, Call, Router};
-use crate::http::server::Server;
+use crate::caller::Caller;
+use crate::router::{Answer, Call, Router};
+use crate::server::Server;
 
-pub(in crate::http) fn serve(router: &mut Router) {
+pub(crate) fn serve(router: &mut Router) {
     router.serve(exec::OPEN, |call, name| open(call, name, false));
     router.serve(exec::DEBUG, |call, name| open(call, name, true));
 }

@@ -16,9 +16,9 @@ use tokio::time::timeout;
 
 use super::exec::{accept, relay};
 use super::replica;
-use crate::http::router::{Answer, Call, Router};
+use crate::router::{Answer, Call, Router};
 
-pub(in crate::http) fn serve(router: &mut Router) {
+pub(crate) fn serve(router: &mut Router) {
     router.serve(exec::FORWARD, open);
 }
 

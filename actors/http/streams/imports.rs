@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use axum::extract::Request;
 use axum::extract::ws::{Message, WebSocket};
 use axum::response::Response;
+use mill_actors::raft::ProposeError;
 use mill_api::adoption::{self, MirrorPass, MirrorQuery};
 use mill_api::archives::{ArchiveTold, PROTOCOL};
 use mill_api::transfers::{self, UploadQuery};
@@ -24,17 +25,16 @@ use mill_volume::new_copy;
 
 use super::archives::{finish, receive, while_allowed};
 use super::exec::accept;
-use crate::http::refusal::not_proposed;
-use crate::http::router::{Answer, Call, Router};
-use crate::http::server::Server;
-use crate::raft::ProposeError;
+use crate::refusal::not_proposed;
+use crate::router::{Answer, Call, Router};
+use crate::server::Server;
 
 enum ImportSource {
     Archive(UploadQuery),
     Directory(PathBuf),
 }
 
-pub(in crate::http) fn serve(router: &mut Router) {
+pub(crate) fn serve(router: &mut Router) {
     router.serve(transfers::UPLOAD, upload).serve(adoption::MIRROR, mirror);
 }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use mill_actors::raft::ProposeError;
 use mill_api::logs::{LogQuery, RetainedQuery};
 use mill_api::names::{NameError, NameIndex, Target};
 use mill_api::{ApiError, Code};
@@ -13,11 +14,10 @@ use mill_model::limits::LOG_PATTERN_BYTES_MAX;
 use mill_model::{AllocId, ProjectName, RetainedLog, Workload};
 
 use super::retained_logs::{self, LogOnNode};
-use crate::http::caches::Caches;
-use crate::http::caller::Caller;
-use crate::http::refusal::not_proposed;
-use crate::http::server::Server;
-use crate::raft::ProposeError;
+use crate::caches::Caches;
+use crate::caller::Caller;
+use crate::refusal::not_proposed;
+use crate::server::Server;
 
 /// Source of the requested lines.
 pub(super) enum Whose {

@@ -8,6 +8,7 @@ use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use http::HeaderValue;
 use http::header::{ACCEPT, CONTENT_TYPE};
+use mill_actors::secrets::redactor_of;
 use mill_api::logs::{self, LogChunk, LogLine, LogQuery, LogStream, RetainedQuery};
 use mill_api::sse::BYTES_CONTENT_TYPE;
 use mill_api::{ApiError, Code};
@@ -22,18 +23,17 @@ use super::log_selection::{Whose, check_filters, may_hold_up, resolve};
 use super::merge::{Cursor, Merge};
 use super::retained_logs::{self, Listing, LogOnNode};
 use super::{ClientDisconnect, EventResponse, EventSender, answer, elsewhere, last_event_id};
-use crate::http::caller::Caller;
-use crate::http::router::{Answer, Call, Router};
-use crate::http::server::Server;
-use crate::secrets::redactor_of;
+use crate::caller::Caller;
+use crate::router::{Answer, Call, Router};
+use crate::server::Server;
 
-pub(in crate::http) fn serve(router: &mut Router) {
+pub(crate) fn serve(router: &mut Router) {
     router.serve(logs::FOLLOW, stream).serve(logs::RETAINED, retained_logs::list);
 }
 
 /// The last lines that a run of an alloc wrote, redacted and cut for a terminal. Nothing if they can't be had: they only add to what
 /// is told.
-pub(in crate::http) async fn tail(server: &Server, alloc: &AllocId, run: Option<Incarnation>) -> Vec<String> {
+pub(crate) async fn tail(server: &Server, alloc: &AllocId, run: Option<Incarnation>) -> Vec<String> {
     let Some(run) = run else { return vec![] };
     let cluster = server.cluster();
     let elsewhere = cluster.allocs.get(alloc).filter(|alloc| server.is_elsewhere(&cluster, alloc));

@@ -19,12 +19,12 @@ use tokio::time::Instant;
 
 use super::logs::tail;
 use super::{ClientDisconnect, EventResponse, EventSender, answer, last_number};
-use crate::http::lookup;
-use crate::http::refusal::no_such_deploy;
-use crate::http::router::{Answer, Call, Router};
-use crate::http::server::Server;
+use crate::lookup;
+use crate::refusal::no_such_deploy;
+use crate::router::{Answer, Call, Router};
+use crate::server::Server;
 
-pub(in crate::http) fn serve(router: &mut Router) {
+pub(crate) fn serve(router: &mut Router) {
     router.serve(mill_api::progress::FOLLOW, stream);
 }
 
@@ -294,7 +294,7 @@ fn pulling<'a>(cluster: &'a Cluster, deploy: &'a Deploy) -> impl Iterator<Item =
 }
 
 /// Adds the last log lines to news of a failure.
-pub(in crate::http) async fn add_tail(server: &Server, progress: &mut Progress) {
+pub(crate) async fn add_tail(server: &Server, progress: &mut Progress) {
     use mill_api::Step::{Failed, NotYetHealthy};
     if let (Some(alloc), Failed { attempt, log_tail, .. } | NotYetHealthy { attempt, log_tail, .. }) =
         (&progress.alloc, &mut progress.step)

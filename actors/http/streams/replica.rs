@@ -7,7 +7,7 @@ use mill_api::{ApiError, Code};
 use mill_fsm::{Alloc, Cluster};
 use mill_model::Phase;
 
-use crate::http::server::Server;
+use crate::server::Server;
 
 /// Finds the running alloc for a name: an alloc, or the only replica that a service runs.
 pub(super) fn only<'a>(

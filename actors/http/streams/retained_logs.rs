@@ -12,9 +12,9 @@ use tokio::time::timeout;
 
 use super::elsewhere;
 use super::logs::unreadable;
-use crate::http::caller::Caller;
-use crate::http::router::{Answer, Call};
-use crate::http::server::Server;
+use crate::caller::Caller;
+use crate::router::{Answer, Call};
+use crate::server::Server;
 
 /// A retained log, and the node that has it.
 #[derive(Debug, Clone)]

@@ -12,14 +12,14 @@ use mill_model::spec::ContainerOptions;
 use mill_model::{AllocId, ContainerName};
 
 use super::exec::{accept, relay};
-use crate::http::lookup;
-use crate::http::resources::tasks::find;
-use crate::http::router::{Answer, Call, Router};
+use crate::lookup;
+use crate::resources::tasks::find;
+use crate::router::{Answer, Call, Router};
 
 /// Interval for reading the log of a task at whose terminal a user types. The echo of a key takes two of them.
 const ECHO_POLL: Duration = Duration::from_millis(10);
 
-pub(in crate::http) fn serve(router: &mut Router) {
+pub(crate) fn serve(router: &mut Router) {
     router.serve(tasks::INPUT, open);
 }
 

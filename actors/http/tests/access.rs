@@ -4,6 +4,8 @@ use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
 use std::sync::Arc;
 use std::time::Duration;
 
+use mill_actors::introspect;
+use mill_actors::kit::RestartError;
 use mill_api::daemon::{DaemonState, InitRequest, Initialized};
 use mill_api::token::{SECRET_BYTES, TokenKind};
 use mill_api::trust::Fingerprint;
@@ -14,9 +16,7 @@ use tonic::transport::Endpoint;
 
 use super::test_api::{TestApi, ca, hasty, member};
 use super::world::{World, token};
-use crate::http::ListenError;
-use crate::introspect;
-use crate::kit::RestartError;
+use crate::ListenError;
 
 fn code(error: ClientError) -> Code {
     match error {
@@ -31,7 +31,7 @@ async fn the_socket_is_roots_alone_and_a_stale_one_is_replaced() {
     let metadata = std::fs::metadata(room.socket()).unwrap();
     assert!(metadata.file_type().is_socket());
     assert_eq!(metadata.permissions().mode() & 0o777, 0o600);
-    let taken = crate::http::listen::local(&room.socket()).await.unwrap_err();
+    let taken = crate::listen::local(&room.socket()).await.unwrap_err();
     assert!(matches!(taken, ListenError::SocketInUse { .. }), "{taken}");
     room.api().status().await.unwrap();
 
@@ -39,7 +39,7 @@ async fn the_socket_is_roots_alone_and_a_stale_one_is_replaced() {
     let path = directory.path().join("mill.sock");
     drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
     assert!(path.exists(), "a killed daemon leaves its socket");
-    let _listener = crate::http::listen::local(&path).await.unwrap();
+    let _listener = crate::listen::local(&path).await.unwrap();
     assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 1);
 }
 
@@ -131,13 +131,12 @@ async fn a_write_over_tls_is_in_the_name_of_its_token() {
 async fn a_port_in_use_is_a_clear_error_and_not_the_end_of_the_local_socket() {
     let taken = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = taken.local_addr().unwrap();
-    let error = crate::http::listen::remote(address).await.unwrap_err();
+    let error = crate::listen::remote(address).await.unwrap_err();
     assert_eq!(
         error.to_string(),
         format!("another program listens on {address}: stop it, or give the API another port")
     );
-    let error =
-        crate::http::listen::tls(&crate::http::Member { private_key: "no key".into(), ..member(&ca(), 0) });
+    let error = crate::listen::tls(&crate::Member { private_key: "no key".into(), ..member(&ca(), 0) });
     assert_eq!(error.unwrap_err().to_string(), "the API's private key can't be read");
 }
 

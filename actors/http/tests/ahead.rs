@@ -48,7 +48,10 @@ fn fetching(image: &str, deploy: DeployId, state: PrefetchState, bytes_done: Opt
     let pull = bytes_done.map(|done| Pull { layers: vec![layer(done)], trouble: None });
     let fetched = PrefetchReport::from([(image.clone(), PrefetchStatus { deploy, state })]);
     LocalStatus {
-        pulls: pull.map(|pull| (image.untagged(), crate::backend::pulling(&pull))).into_iter().collect(),
+        pulls: pull
+            .map(|pull| (image.untagged(), mill_actors::backend::pulling(&pull)))
+            .into_iter()
+            .collect(),
         ahead: [(node(), fetched)].into(),
         ..LocalStatus::default()
     }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use mill_actors::raft::ProposeError;
 use mill_api::client::{Exec, ExecEvent};
 use mill_api::exec::{ExecAsk, ExecTold, TerminalSize};
 use mill_api::{Api, ClientError, Code};
@@ -11,7 +12,6 @@ use mill_model::{AllocId, Bytes, Millicores, Resources, Timings};
 
 use super::test_api::TestApi;
 use super::world::{World, project, service, workload};
-use crate::raft::ProposeError;
 
 /// A shop with this many replicas, whose containers run.
 async fn shop(replicas: u32, script: Script) -> (TestApi, Vec<AllocId>) {

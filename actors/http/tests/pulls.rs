@@ -23,7 +23,10 @@ fn fetching(done: u64, trouble: Option<&str>) -> LocalStatus {
     let coming = Layer { digest, bytes_done: done, bytes_total: 60, unpacked: false };
     let progress = Pull { layers: vec![here, coming], trouble: trouble.map(str::to_owned) };
     let image = "web:1".parse::<mill_model::ImageRef>().unwrap().untagged();
-    LocalStatus { pulls: [(image, crate::backend::pulling(&progress))].into(), ..LocalStatus::default() }
+    LocalStatus {
+        pulls: [(image, mill_actors::backend::pulling(&progress))].into(),
+        ..LocalStatus::default()
+    }
 }
 
 fn is_pulling(world: &mut World) -> bool {

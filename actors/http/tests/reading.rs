@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use mill_actors::backend::DiskUse;
 use mill_api::allocs::AllocQuery;
 use mill_api::deploys::{Action, DeployState, ServiceOutcome};
 use mill_api::inspect::Inspected;
@@ -14,7 +15,6 @@ use mill_model::{Bytes, DeployId, Failure, Role, Timestamp, Timings};
 
 use super::test_api::TestApi;
 use super::world::{World, after, project, service, task, workload};
-use crate::backend::DiskUse;
 
 fn shop() -> World {
     let mut world = World::new();

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use mill_actors::logins::label;
 use mill_api::registries::SetRegistry;
 use mill_api::{ClientError, Code};
 use mill_drivers::seal::Seal as _;
@@ -9,7 +10,6 @@ use mill_model::{RegistryHost, Timestamp};
 
 use super::test_api::TestApi;
 use super::world::World;
-use crate::logins::label;
 
 fn code<T: std::fmt::Debug>(answer: Result<T, ClientError>) -> Code {
     match answer.unwrap_err() {

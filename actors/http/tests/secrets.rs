@@ -1,5 +1,6 @@
 //! Secrets over the API: set, listed, used by deploys, rolled, deleted; and never said.
 
+use mill_actors::raft::ProposeError;
 use mill_api::deploys::{Action, DeployRequest, DeployState};
 use mill_api::plan::{Change, FieldChange};
 use mill_api::secrets::SecretUse;
@@ -9,7 +10,6 @@ use mill_model::{DeployId, Pin, ProjectName, SecretBox, SecretId, limits};
 
 use super::test_api::TestApi;
 use super::world::{World, project, service, workload};
-use crate::raft::ProposeError;
 
 fn id(text: &str) -> SecretId {
     text.parse().unwrap()

@@ -8,7 +8,7 @@ use tokio::net::UnixStream;
 
 use super::test_api::TestApi;
 use super::world::World;
-use crate::http::resources::router;
+use crate::resources::router;
 
 async fn answer(room: &TestApi, method: &str, path: &str) -> String {
     let mut stream = UnixStream::connect(room.socket()).await.unwrap();

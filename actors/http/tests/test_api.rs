@@ -5,8 +5,12 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
-use crate::volumes::{Confirmations, VolumeProgress};
 use async_trait::async_trait;
+use mill_actors::backend::{Backend, DaemonInfo, DiskUse, Member};
+use mill_actors::kit::{Actor, ActorContext, ActorInfo, ActorTree, Crash, Introspect};
+use mill_actors::monitor::{Observer, Records};
+use mill_actors::raft;
+use mill_actors::volumes::{Confirmations, VolumeProgress};
 use mill_api::daemon::{InitRequest, Initialized};
 use mill_api::doctor::{Check, Finding};
 use mill_api::join::{JoinCluster, JoinedCluster};
@@ -22,9 +26,7 @@ use mill_drivers::logs::{Chunk, FakeLogs, Logs, Stream};
 use mill_drivers::mesh::Peers;
 use mill_drivers::node_directory::{ClusterKeys, Keys, NextCa, Subject};
 use mill_drivers::node_drivers::Drivers;
-use mill_drivers::notify::FakeNotifier;
 use mill_drivers::seal::FakeSeal;
-use mill_drivers::ship::FakeShipper;
 use mill_drivers::sockets::FakeSockets;
 use mill_drivers::volumes::VolumeStatus;
 use mill_fsm::Command;
@@ -38,11 +40,7 @@ use tempfile::TempDir;
 use tokio::sync::watch;
 
 use super::world::{World, leading, token};
-use crate::backend::{Backend, DaemonInfo, DiskUse, Member};
-use crate::http::{Args, Http, InternodeListener, Msg};
-use crate::kit::{Actor, ActorContext, ActorInfo, ActorTree, Crash, Introspect};
-use crate::monitor::{Observer, Records};
-use crate::raft;
+use crate::{Args, Http, InternodeListener, Msg};
 
 /// A node that does what a test says.
 #[derive(Clone)]
@@ -52,8 +50,6 @@ pub(super) struct Fake {
     pub(super) seal: FakeSeal,
     pub(super) containers: FakeContainers,
     pub(super) sockets: FakeSockets,
-    pub(super) notifier: FakeNotifier,
-    pub(super) shipper: FakeShipper,
     drivers: Drivers,
     shared_logs: Arc<dyn Logs>,
     progress: Arc<VolumeProgress>,
@@ -83,8 +79,6 @@ impl Fake {
             seal: fakes.seal,
             containers: fakes.containers,
             sockets: fakes.sockets,
-            notifier: fakes.notifier,
-            shipper: fakes.shipper,
             progress: Arc::default(),
             confirmations: Confirmations::default(),
             state: Arc::default(),
@@ -193,7 +187,7 @@ impl Backend for Fake {
         Ok(Command::RotateCa { certificate, cross, until, sealed_key: None })
     }
 
-    async fn mesh(&self) -> Result<Option<(crate::mesh::MeshStatus, Peers)>, ApiError> {
+    async fn mesh(&self) -> Result<Option<(mill_actors::mesh::MeshStatus, Peers)>, ApiError> {
         Ok(None)
     }
 

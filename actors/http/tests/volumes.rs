@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use mill_actors::backend::DiskUse;
 use mill_api::ClientError;
 use mill_api::deploys::DeployRequest;
 use mill_api::top::DiskSpace;
@@ -9,7 +10,6 @@ use mill_model::Bytes;
 
 use super::test_api::{TestApi, ca, member};
 use super::world::World;
-use crate::backend::DiskUse;
 
 /// A service with volumes, each written `NAME` or `NAME=SIZE`.
 fn request(volumes: &str) -> DeployRequest {

@@ -24,17 +24,17 @@ use mill_model::{
 use mill_model::Term;
 
 /// A cluster of one node that carries out what is decided.
-pub(in crate::http) struct World {
-    pub(in crate::http) cluster: Cluster,
-    pub(in crate::http) now: Timestamp,
+pub(crate) struct World {
+    pub(crate) cluster: Cluster,
+    pub(crate) now: Timestamp,
     random: u64,
     /// Failures of allocs, by a part of the image's name. Other allocs become healthy, or exit with 0 if they are
     /// tasks.
-    pub(in crate::http) fails: Vec<(String, Failure)>,
+    pub(crate) fails: Vec<(String, Failure)>,
     fetching: PrefetchTracker,
     /// State of prefetched images, by a part of the image's name. Other images are present as soon as they are
     /// requested.
-    pub(in crate::http) fetched: Vec<(String, PrefetchState)>,
+    pub(crate) fetched: Vec<(String, PrefetchState)>,
     timings: Box<Timings>,
 }
 
@@ -42,18 +42,18 @@ pub(in crate::http) struct World {
 const CA: &str = "-----BEGIN CERTIFICATE-----\nY2E=\n-----END CERTIFICATE-----\n";
 
 /// The token that the world's cluster knows.
-pub(in crate::http) fn token() -> Token {
+pub(crate) fn token() -> Token {
     Token::new(TokenKind::Api, [7; SECRET_BYTES], Fingerprint::of(b"ca"))
 }
 
-pub(in crate::http) fn container(image: &str) -> ContainerSpec {
+pub(crate) fn container(image: &str) -> ContainerSpec {
     ContainerSpec {
         resources: Resources { cpu: Millicores(100), memory: Bytes(64 << 20) },
         ..ContainerSpec::new(image.parse().unwrap())
     }
 }
 
-pub(in crate::http) fn service(name: &str, image: &str, replicas: u32) -> ServiceSpec {
+pub(crate) fn service(name: &str, image: &str, replicas: u32) -> ServiceSpec {
     ServiceSpec {
         name: name.parse().unwrap(),
         container: container(image),
@@ -76,30 +76,26 @@ pub(in crate::http) fn service(name: &str, image: &str, replicas: u32) -> Servic
     }
 }
 
-pub(in crate::http) fn task(name: &str, image: &str) -> TaskSpec {
+pub(crate) fn task(name: &str, image: &str) -> TaskSpec {
     TaskSpec { container: container(image), ..TaskSpec::new(name.parse().unwrap(), image.parse().unwrap()) }
 }
 
-pub(in crate::http) fn after(name: &str, service: ServiceSpec) -> ServiceSpec {
+pub(crate) fn after(name: &str, service: ServiceSpec) -> ServiceSpec {
     ServiceSpec { depends_on: vec![name.parse().unwrap()], ..service }
 }
 
-pub(in crate::http) fn project(
-    name: &str,
-    services: Vec<ServiceSpec>,
-    tasks: Vec<TaskSpec>,
-) -> Arc<ProjectSpec> {
+pub(crate) fn project(name: &str, services: Vec<ServiceSpec>, tasks: Vec<TaskSpec>) -> Arc<ProjectSpec> {
     Arc::new(ProjectSpec { name: name.parse().unwrap(), services, tasks })
 }
 
-pub(in crate::http) fn workload(text: &str) -> Workload {
+pub(crate) fn workload(text: &str) -> Workload {
     let (project, name) = text.split_once('/').unwrap();
     Workload { project: project.parse().unwrap(), name: name.parse().unwrap() }
 }
 
 impl World {
     /// Before `mill init`.
-    pub(in crate::http) fn idle() -> Self {
+    pub(crate) fn idle() -> Self {
         let cluster = Cluster::default();
         Self {
             cluster,
@@ -112,7 +108,7 @@ impl World {
         }
     }
 
-    pub(in crate::http) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let mut world = Self::idle();
         let node = NodeFacts {
             id: NodeId(1),
@@ -138,14 +134,14 @@ impl World {
         world
     }
 
-    pub(in crate::http) fn apply(&mut self, command: Command) -> Result<CommandOutput, Rejected> {
+    pub(crate) fn apply(&mut self, command: Command) -> Result<CommandOutput, Rejected> {
         let bytes = Entry { now: self.now, command }.encode();
         let result = self.cluster.apply(&bytes).unwrap();
         self.cluster.check().unwrap();
         result
     }
 
-    pub(in crate::http) fn begin(&mut self, target: &Arc<ProjectSpec>, kind: DeployKind) -> DeployId {
+    pub(crate) fn begin(&mut self, target: &Arc<ProjectSpec>, kind: DeployKind) -> DeployId {
         let command = Command::BeginDeploy(mill_fsm::NewDeploy::new(kind, Arc::clone(target), "test"));
         match self.apply(command).unwrap() {
             CommandOutput::Deploy(id) => id,
@@ -154,14 +150,14 @@ impl World {
     }
 
     /// A whole deploy.
-    pub(in crate::http) fn deploy(&mut self, target: &Arc<ProjectSpec>) -> DeployId {
+    pub(crate) fn deploy(&mut self, target: &Arc<ProjectSpec>) -> DeployId {
         let id = self.begin(target, DeployKind::Deploy);
         self.settle();
         id
     }
 
     /// Lets the leader decide once; whether it had anything to do.
-    pub(in crate::http) fn decide(&mut self) -> bool {
+    pub(crate) fn decide(&mut self) -> bool {
         let mut random = self.random;
         let mut draw = || {
             random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -206,7 +202,7 @@ impl World {
     }
 
     /// The node gets every alloc one phase on; whether any moved.
-    pub(in crate::http) fn work(&mut self) -> bool {
+    pub(crate) fn work(&mut self) -> bool {
         let nodes: Vec<NodeId> = self.cluster.nodes.keys().copied().collect();
         nodes.into_iter().filter(|node| self.work_of(*node)).count() > 0
     }
@@ -257,14 +253,14 @@ impl World {
     }
 
     /// One round of leader and node, and a tenth of a second; whether anything happened.
-    pub(in crate::http) fn step(&mut self) -> bool {
+    pub(crate) fn step(&mut self) -> bool {
         let busy = self.decide();
         let moved = self.work();
         self.now = self.now.after(Duration::from_millis(100));
         busy || moved
     }
 
-    pub(in crate::http) fn settle(&mut self) {
+    pub(crate) fn settle(&mut self) {
         for _ in 0..500 {
             if !self.step() {
                 return;
@@ -273,16 +269,12 @@ impl World {
         panic!("never settles: {:#?}", self.cluster.deploys);
     }
 
-    pub(in crate::http) fn allocs(&self, workload: &Workload) -> Vec<Arc<Alloc>> {
+    pub(crate) fn allocs(&self, workload: &Workload) -> Vec<Arc<Alloc>> {
         self.cluster.allocs_of(workload).cloned().collect()
     }
 
     /// The node says something of an alloc.
-    pub(in crate::http) fn report(
-        &mut self,
-        id: &AllocId,
-        change: impl FnOnce(&mut mill_model::AllocStatus),
-    ) {
+    pub(crate) fn report(&mut self, id: &AllocId, change: impl FnOnce(&mut mill_model::AllocStatus)) {
         let mut status = self.cluster.allocs[id].status.clone();
         status.revision += 1;
         status.since = self.now;
@@ -291,6 +283,6 @@ impl World {
     }
 }
 
-pub(in crate::http) fn leading() -> Leadership {
+pub(crate) fn leading() -> Leadership {
     Leadership { term: Term(1), leader: Some(NodeId(1)), is_leading: true }
 }

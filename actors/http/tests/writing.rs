@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use mill_actors::raft::{ProposeError, Unreachable};
 use mill_api::allocs::AllocQuery;
 use mill_api::deploys::{Action, Deploy, DeployRequest, DeployState, ServiceOutcome};
 use mill_api::plan::{Change, FieldChange};
@@ -14,7 +15,6 @@ use tokio::time::Instant;
 
 use super::test_api::{TestApi, digest, hasty};
 use super::world::{World, project, service, workload};
-use crate::raft::{ProposeError, Unreachable};
 
 fn refused<T: std::fmt::Debug>(answer: Result<T, ClientError>) -> ApiError {
     match answer.unwrap_err() {

@@ -9,6 +9,7 @@ use std::time::Duration;
 use http::Method;
 use http::header::AUTHORIZATION;
 use http::request::Parts;
+use mill_actors::monitor::CALLER;
 use mill_api::access::Access;
 use mill_api::endpoint::Route;
 use mill_api::names::closest;
@@ -19,10 +20,9 @@ use mill_model::{ProjectName, Role, Timestamp, TokenId};
 use mill_rpc::v1::introspect_server;
 use tokio::time::Instant;
 
-use crate::http::caller::{Caller, Origin, cut, forbidden};
-use crate::http::rate_limit::Source;
-use crate::http::server::Inner;
-use crate::monitor::CALLER;
+use crate::caller::{Caller, Origin, cut, forbidden};
+use crate::rate_limit::Source;
+use crate::server::Inner;
 
 /// Lets a request in, or says why not. One that `is_consistent` needs a token on every route: the leader works for it.
 pub(super) fn authorize(
@@ -65,7 +65,7 @@ pub(super) fn authorize(
 }
 
 /// Returns the caller for root on a node.
-pub(in crate::http) fn root(what: String) -> Caller {
+pub(crate) fn root(what: String) -> Caller {
     Caller {
         name: "local".to_owned(),
         role: Role::Admin,

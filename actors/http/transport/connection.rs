@@ -13,9 +13,9 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::sync::CancellationToken;
 
 use super::request;
-use crate::http::caller::Origin;
-use crate::http::router::Router;
-use crate::http::server::Server;
+use crate::caller::Origin;
+use crate::router::Router;
+use crate::server::Server;
 
 /// Serves one connection until it ends, is cut, or the daemon leaves.
 pub(super) async fn serve(

@@ -18,10 +18,10 @@ use mill_fsm::{CommandOutput, IdempotencyKey, IdempotencyRecord};
 use mill_model::TokenId;
 use mill_model::limits::IDEMPOTENCY_KEY_CHARS_MAX;
 
-use crate::http::caller::{Caller, digest};
-use crate::http::lookup;
-use crate::http::refusal::rejected_write;
-use crate::http::server::Server;
+use crate::caller::{Caller, digest};
+use crate::lookup;
+use crate::refusal::rejected_write;
+use crate::server::Server;
 
 /// Set in an answer to a request that was done before.
 const REPLAYED: HeaderName = HeaderName::from_static("idempotency-replayed");

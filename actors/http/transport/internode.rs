@@ -20,6 +20,8 @@ use http_body_util::BodyExt as _;
 use hyper::client::conn::http1;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
+use mill_actors::monitor::CALLER;
+use mill_actors::rpc::{GrpcStream, PARTS_WAITING};
 use mill_api::ApiError;
 use mill_model::NodeId;
 use mill_rpc::v1;
@@ -29,10 +31,8 @@ use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use crate::http::caller::Caller;
-use crate::http::server::Server;
-use crate::monitor::CALLER;
-use crate::rpc::{GrpcStream, PARTS_WAITING};
+use crate::caller::Caller;
+use crate::server::Server;
 
 type Way = dyn Fn(GrpcStream) -> BoxFuture<'static, ()> + Send + Sync;
 
@@ -41,18 +41,15 @@ type Way = dyn Fn(GrpcStream) -> BoxFuture<'static, ()> + Send + Sync;
 pub struct InternodeListener(watch::Sender<Option<Arc<Way>>>);
 
 impl InternodeListener {
-    pub(in crate::http) fn open(
-        &self,
-        way: impl Fn(GrpcStream) -> BoxFuture<'static, ()> + Send + Sync + 'static,
-    ) {
+    pub(crate) fn open(&self, way: impl Fn(GrpcStream) -> BoxFuture<'static, ()> + Send + Sync + 'static) {
         self.0.send_replace(Some(Arc::new(way)));
     }
 
-    pub(in crate::http) fn close(&self) {
+    pub(crate) fn close(&self) {
         self.0.send_replace(None);
     }
 
-    /// A service for [`crate::rpc`].
+    /// A service for [`mill_actors::rpc`].
     pub fn server(self) -> ApiServer<Service> {
         ApiServer::new(Service(self))
     }
@@ -85,7 +82,7 @@ impl Server {
     ///
     /// # Errors
     /// That node doesn't answer.
-    pub(in crate::http) async fn pass_on(
+    pub(crate) async fn pass_on(
         &self,
         caller: &Caller,
         node: NodeId,

@@ -10,6 +10,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use arc_swap::ArcSwap;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use mill_actors::backend::Member;
+use mill_actors::rpc::GrpcStream;
 use mill_model::limits::{API_CONNECTIONS_MAX, API_CONNECTIONS_PER_SOURCE_MAX};
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject as _;
@@ -22,12 +24,10 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::task::TaskTracker;
 
 use super::connection;
-use crate::backend::Member;
-use crate::http::caller::Origin;
-use crate::http::rate_limit::Source;
-use crate::http::router::Router;
-use crate::http::server::Server;
-use crate::rpc::GrpcStream;
+use crate::caller::Origin;
+use crate::rate_limit::Source;
+use crate::router::Router;
+use crate::server::Server;
 
 /// Error of listening for API connections.
 #[derive(Debug, Error)]
@@ -67,7 +67,7 @@ pub enum ListenError {
 ///
 /// The socket is created under another name, and moved into place once only root may open it. So there is no moment
 /// at which other users could open it.
-pub(in crate::http) async fn local(path: &Path) -> Result<UnixListener, ListenError> {
+pub(crate) async fn local(path: &Path) -> Result<UnixListener, ListenError> {
     if UnixStream::connect(path).await.is_ok() {
         return Err(ListenError::SocketInUse { path: path.to_owned() });
     }
@@ -86,7 +86,7 @@ pub(in crate::http) async fn local(path: &Path) -> Result<UnixListener, ListenEr
 }
 
 /// Listens on the member's address.
-pub(in crate::http) async fn remote(address: SocketAddr) -> Result<TcpListener, ListenError> {
+pub(crate) async fn remote(address: SocketAddr) -> Result<TcpListener, ListenError> {
     TcpListener::bind(address).await.map_err(|source| match source.kind() {
         io::ErrorKind::AddrInUse => ListenError::PortInUse { address },
         _ => ListenError::Address { address, source },
@@ -94,7 +94,7 @@ pub(in crate::http) async fn remote(address: SocketAddr) -> Result<TcpListener, 
 }
 
 /// The TLS settings of a member.
-pub(in crate::http) fn tls(member: &Member) -> Result<ServerConfig, ListenError> {
+pub(crate) fn tls(member: &Member) -> Result<ServerConfig, ListenError> {
     let certificates = CertificateDer::pem_slice_iter(member.certificate_chain.as_bytes());
     let certificates: Vec<_> = certificates.collect::<Result<_, _>>().map_err(ListenError::Certificate)?;
     let key = PrivateKeyDer::from_pem_slice(member.private_key.as_bytes()).map_err(ListenError::Key)?;
@@ -107,11 +107,11 @@ pub(in crate::http) fn tls(member: &Member) -> Result<ServerConfig, ListenError>
 }
 
 /// State that an accept loop needs.
-pub(in crate::http) struct ConnectionServer {
-    pub(in crate::http) server: Server,
-    pub(in crate::http) router: Arc<Router>,
+pub(crate) struct ConnectionServer {
+    pub(crate) server: Server,
+    pub(crate) router: Arc<Router>,
     /// Lives as long as the loop and its connections.
-    pub(in crate::http) open: TaskTracker,
+    pub(crate) open: TaskTracker,
 }
 
 /// Response to a client that connects while the local socket is full.
@@ -120,7 +120,7 @@ const FULL: &[u8] = b"HTTP/1.1 429 Too Many Requests\r\ncontent-type: applicatio
 
 impl ConnectionServer {
     /// Serves the local socket until the daemon leaves.
-    pub(in crate::http) async fn serve_local(self, listener: UnixListener) {
+    pub(crate) async fn serve_local(self, listener: UnixListener) {
         let _open = self.open.token();
         let mut connections = JoinSet::new();
         while let Some(accepted) = self.accept(listener.accept(), &mut connections).await {
@@ -136,17 +136,13 @@ impl ConnectionServer {
     }
 
     /// Serves a connection that comes from another node.
-    pub(in crate::http) fn serve_node(&self, line: GrpcStream) -> BoxFuture<'static, ()> {
+    pub(crate) fn serve_node(&self, line: GrpcStream) -> BoxFuture<'static, ()> {
         let (server, router) = (self.server.clone(), Arc::clone(&self.router));
         self.open.track_future(connection::serve(server, router, Origin::Node, line)).boxed()
     }
 
     /// Serves TLS until the daemon leaves.
-    pub(in crate::http) async fn serve_remote(
-        self,
-        listener: TcpListener,
-        config: Arc<ArcSwap<ServerConfig>>,
-    ) {
+    pub(crate) async fn serve_remote(self, listener: TcpListener, config: Arc<ArcSwap<ServerConfig>>) {
         let _open = self.open.token();
         let places = ConnectionLimiter::default();
         let mut connections = JoinSet::new();

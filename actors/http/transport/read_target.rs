@@ -3,14 +3,14 @@
 
 use http::Uri;
 use http::request::Parts;
+use mill_actors::raft;
 use mill_api::endpoint::{Answerer, Effect, Route};
 use mill_api::{ApiError, Code};
 use mill_model::{NodeId, NodeName};
 
-use crate::http::caller::Caller;
-use crate::http::lookup;
-use crate::http::server::{Inner, Server};
-use crate::raft;
+use crate::caller::Caller;
+use crate::lookup;
+use crate::server::{Inner, Server};
 
 /// Query parameters that select the answering node.
 #[derive(Debug, Default, PartialEq, Eq)]

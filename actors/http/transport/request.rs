@@ -12,17 +12,17 @@ use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use hyper::body::{Body as _, Incoming};
 use hyper::service::Service as _;
 use hyper_util::service::TowerToHyperService;
+use mill_actors::introspect;
 use mill_api::endpoint::{Effect, Route};
 use mill_api::{ApiError, Code, table};
 use mill_model::Timings;
 
 use super::read_target::ReadTarget;
 use super::{auth, idempotency};
-use crate::http::caller::Origin;
-use crate::http::router::{Call, Router};
-use crate::http::server::Server;
-use crate::http::{dashboard, refusal};
-use crate::introspect;
+use crate::caller::Origin;
+use crate::router::{Call, Router};
+use crate::server::Server;
+use crate::{dashboard, refusal};
 
 pub(super) async fn answer(
     server: Server,

@@ -18,14 +18,14 @@ const TEXT_BYTES_MAX: usize = 2000;
 const SHORT_TEXT_BYTES_MAX: usize = 1000;
 
 /// A message that didn't arrive.
-pub(crate) struct DeliveryFailure {
-    pub(crate) reason: String,
+pub struct DeliveryFailure {
+    pub reason: String,
     /// True if another attempt with the same news would fail too.
     pub(crate) is_final: bool,
 }
 
 /// Sends news to a receiver, or a test message if there are none. A refused message is sent again in a short form.
-pub(crate) async fn deliver(
+pub async fn deliver(
     observer: &Observer,
     receiver: &stored::Receiver,
     news: Option<&News>,
@@ -74,7 +74,7 @@ fn short_message(observer: &Observer, news: &News) -> Message {
 }
 
 /// Decrypts a receiver's address. The error is the reason for which that fails.
-pub(crate) fn open_receiver(observer: &Observer, receiver: &stored::Receiver) -> Result<Destination, String> {
+pub fn open_receiver(observer: &Observer, receiver: &stored::Receiver) -> Result<Destination, String> {
     let plain = observer.backend.drivers().seal.open(stored::Receiver::LABEL, &receiver.sealed);
     let plain = plain.map_err(|error| format!("its address can't be decrypted: {}", error_chain(&error)))?;
     serde_json::from_slice(plain.expose()).map_err(|_| "its address can't be read".to_owned())

@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep};
 use tracing::info;
 
 use delivery::DeliveryFailure;
-pub(crate) use delivery::{deliver, open_receiver};
+pub use delivery::{deliver, open_receiver};
 
 use super::observer::Observer;
 use super::problems;

@@ -4,12 +4,10 @@ use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use async_trait::async_trait;
 use tokio::process::Command;
-use tokio::sync::Notify;
 
 use super::{ProcessError, append_to, failed, keep_small};
 use crate::handover::{self, Inheritance, Sockets};

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use mill_actors::kit::ActorTree;
-use mill_actors::node;
+use mill_actors_node as node;
 use mill_alloc::Record;
 use mill_cli::{CliError, Exit};
 use mill_drivers::containers::{ContainerError, Containers, Signal, State};

@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 use mill_actors::backups::{BackupPlan, OnDisk};
 use mill_actors::kit::{ActorTree, TreeEnd};
-use mill_actors::node::{self, backend};
 use mill_actors::raft::PublishedState;
+use mill_actors_node::{self as node, backend};
 use mill_api::client::ClientError;
 use mill_api::daemon::{InitRequest, MeshKind};
 use mill_cli::{BackupSettings, CliError, Exit};

@@ -11,10 +11,10 @@ use mill_model::spec::UpdateOrder;
 use mill_model::{AllocId, ProjectSpec, ServiceSpec, Workload};
 use mill_views::plan::Notes;
 
-use crate::http::server::Server;
+use crate::server::Server;
 
 /// Returns warnings about services whose change would start a container beside one with such a socket.
-pub(in crate::http) async fn conflicts(server: &Server, cluster: &Cluster, target: &ProjectSpec) -> Notes {
+pub(crate) async fn conflicts(server: &Server, cluster: &Cluster, target: &ProjectSpec) -> Notes {
     let changed = target.services.iter().filter(|service| {
         let deployed =
             cluster.projects.get(&target.name).and_then(|project| project.services.get(&service.name));

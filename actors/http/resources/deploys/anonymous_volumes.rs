@@ -11,7 +11,7 @@ use mill_model::spec::{AnonymousVolume, VolumeUser};
 use mill_model::{ContainerSpec, ProjectSpec, WorkloadName};
 
 use super::image_settings::{settings, unchanged};
-use crate::http::server::Server;
+use crate::server::Server;
 
 /// Gives each service with `keep-image-volumes` the volumes of its image. The specs must be complete otherwise.
 ///

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mill_actors::raft::ProposeError;
 use mill_api::deploys::{Deploy, Preconditions};
 use mill_api::plan::Warning;
 use mill_api::{ApiError, Code};
@@ -17,15 +18,14 @@ use mill_views::plan::Notes;
 
 use super::sent_secrets::NewSecrets;
 use super::{anonymous_volumes, clean_task, origin, preview_hosts, privileges};
-use crate::http::caller::Caller;
-use crate::http::lookup;
-use crate::http::refusal::{not_proposed, rejected_write};
-use crate::http::resources::routes;
-use crate::http::server::Server;
-use crate::raft::ProposeError;
+use crate::caller::Caller;
+use crate::lookup;
+use crate::refusal::{not_proposed, rejected_write};
+use crate::resources::routes;
+use crate::server::Server;
 
 /// A deploy to be begun.
-pub(in crate::http) struct DeployIntent {
+pub(crate) struct DeployIntent {
     pub(super) kind: DeployKind,
     pub(super) target: Arc<ProjectSpec>,
     pub(super) replace: bool,
@@ -40,7 +40,7 @@ pub(in crate::http) struct DeployIntent {
 
 impl DeployIntent {
     /// A deploy that waits for its turn, and isn't watched.
-    pub(in crate::http) fn new(kind: DeployKind, target: Arc<ProjectSpec>) -> Self {
+    pub(crate) fn new(kind: DeployKind, target: Arc<ProjectSpec>) -> Self {
         Self {
             kind,
             target,
@@ -139,11 +139,7 @@ pub(super) fn check(server: &Server, caller: &Caller, wanted: &DeployIntent) -> 
 }
 
 /// Begins a deploy, unless there would be nothing to do.
-pub(in crate::http) async fn begin(
-    server: &Server,
-    caller: Caller,
-    wanted: DeployIntent,
-) -> Result<Deploy, ApiError> {
+pub(crate) async fn begin(server: &Server, caller: Caller, wanted: DeployIntent) -> Result<Deploy, ApiError> {
     let before = server.cluster();
     let mut change = wanted.change(server, &caller, &before)?;
     let project = &wanted.target.name;

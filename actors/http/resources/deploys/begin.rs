@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use mill_actors::raft::ProposeError;
 use mill_api::deploys::{
     self, Deploy, DeployDiff, Preconditions, PromoteRequest, RemoveRequest, RollbackRequest, RunStateRequest,
     ScaleRequest,
@@ -16,15 +17,14 @@ use mill_model::{ContainerSpec, DeployId, ProjectName, ProjectSpec, RunAction, W
 
 use super::apply::{DeployIntent, about_services, begin};
 use super::{anonymous_volumes, grants};
-use crate::http::caller::Caller;
-use crate::http::lookup;
-use crate::http::lookup::no_such_workload;
-use crate::http::refusal::not_proposed;
-use crate::http::router::{Answer, Call, Router};
-use crate::http::server::Server;
-use crate::raft::ProposeError;
+use crate::caller::Caller;
+use crate::lookup;
+use crate::lookup::no_such_workload;
+use crate::refusal::not_proposed;
+use crate::router::{Answer, Call, Router};
+use crate::server::Server;
 
-pub(in crate::http) fn serve(router: &mut Router) {
+pub(crate) fn serve(router: &mut Router) {
     router
         .serve(deploys::GET, show)
         .serve(deploys::DIFF, diff)

@@ -15,10 +15,10 @@ use mill_model::pushed_image::CLUSTER_REGISTRY;
 use mill_model::spec::{Overlap, Place, VolumeKind};
 use mill_model::{ContainerSpec, ImageRef, ProjectName, ProjectSpec, VolumeId};
 
-use crate::http::caller::Caller;
+use crate::caller::Caller;
 
 /// Checks a spec whose secrets are pinned, and adds the grant's nodes and limits to it.
-pub(in crate::http) fn apply(
+pub(crate) fn apply(
     cluster: &Cluster,
     grant: &Grant,
     spec: &mut ProjectSpec,

@@ -18,13 +18,13 @@ use mill_views::images::why_unavailable;
 use mill_views::plan::Notes;
 use tokio::time::timeout;
 
-use crate::http::server::Server;
+use crate::server::Server;
 
 /// Gives each service with `health image=#true` the health check of its image.
 ///
 /// # Errors
 /// Returns the reason for each service that doesn't get one.
-pub(in crate::http) async fn adopt_health_checks(
+pub(crate) async fn adopt_health_checks(
     server: &Server,
     cluster: &Cluster,
     parsed: &mut ValidConfig,
@@ -60,7 +60,7 @@ pub(in crate::http) async fn adopt_health_checks(
 ///
 /// # Errors
 /// Returns the reason for each image that can't be read.
-pub(in crate::http) async fn main_ports(
+pub(crate) async fn main_ports(
     server: &Server,
     cluster: &Cluster,
     parsed: &ValidConfig,
@@ -88,7 +88,7 @@ pub(in crate::http) async fn main_ports(
 }
 
 /// Returns warnings about settings that Mill doesn't use, for images that are new to their services.
-pub(in crate::http) async fn unused(server: &Server, cluster: &Cluster, target: &ProjectSpec) -> Notes {
+pub(crate) async fn unused(server: &Server, cluster: &Cluster, target: &ProjectSpec) -> Notes {
     let new = target.services.iter().filter(|service| unchanged(cluster, target, &service.name).is_none());
     let mut notes = Notes::new();
     for (name, settings) in settings(server, new).await {

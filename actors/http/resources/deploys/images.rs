@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::StreamExt as _;
+use mill_actors::backend::Backend;
 use mill_api::plan::{Warning, WarningCode};
 use mill_api::{ApiError, Code};
 use mill_drivers::images::{Images, PullError, is_of_node};
@@ -18,20 +19,19 @@ use mill_views::plan::Notes;
 use tokio::time::{Instant, timeout_at};
 
 use super::grants;
-use crate::backend::Backend;
-use crate::http::caller::Caller;
+use crate::caller::Caller;
 
 /// An image that can't be resolved.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::http) struct UnresolvedImage {
-    pub(in crate::http) workload: WorkloadName,
-    pub(in crate::http) image: ImageRef,
-    pub(in crate::http) failure: Failure,
+pub(crate) struct UnresolvedImage {
+    pub(crate) workload: WorkloadName,
+    pub(crate) image: ImageRef,
+    pub(crate) failure: Failure,
 }
 
 /// Refuses images from an address of the node itself to deployers who are held to some projects. Otherwise they could have the node
 /// send requests to any of its programs, which may trust it. A registry there that the cluster uses already is no secret.
-pub(in crate::http) fn check_registries(
+pub(crate) fn check_registries(
     cluster: &Cluster,
     caller: &Caller,
     spec: &ProjectSpec,
@@ -59,7 +59,7 @@ pub(in crate::http) fn check_registries(
 ///
 /// # Errors
 /// All that can't be resolved.
-pub(in crate::http) async fn pin(
+pub(crate) async fn pin(
     backend: &dyn Backend,
     timings: &Timings,
     cluster: &Cluster,
@@ -99,7 +99,7 @@ pub(in crate::http) async fn pin(
 ///
 /// # Errors
 /// It can't be resolved, and isn't here.
-pub(in crate::http) async fn pin_task(
+pub(crate) async fn pin_task(
     backend: &dyn Backend,
     timings: &Timings,
     cluster: &Cluster,

@@ -5,7 +5,7 @@ mod anonymous_volumes;
 pub(super) mod apply;
 pub(super) mod begin;
 mod clean_task;
-pub(in crate::http) mod grants;
+pub(crate) mod grants;
 mod image_settings;
 pub(super) mod images;
 mod mount_access;

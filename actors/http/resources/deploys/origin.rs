@@ -1,5 +1,6 @@
 //! Records the Compose project that a deploy comes from.
 
+use mill_actors::raft::ProposeError;
 use mill_api::deploys::DeployRequest;
 use mill_api::plan::{Warning, WarningCode};
 use mill_api::{ApiError, Code};
@@ -13,10 +14,9 @@ use mill_model::route::Route;
 use mill_model::{ProjectName, ProjectSpec, Timestamp};
 use mill_views::exposure::opened_routes;
 
-use crate::http::caller::Caller;
-use crate::http::refusal::not_proposed;
-use crate::http::server::Server;
-use crate::raft::ProposeError;
+use crate::caller::Caller;
+use crate::refusal::not_proposed;
+use crate::server::Server;
 
 /// Largest origin, as JSON. It is kept in every node's memory; a project with 100 services and 100 volumes needs 10 KiB.
 const ORIGIN_BYTES_MAX: usize = 64 << 10;

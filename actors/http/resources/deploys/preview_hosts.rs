@@ -10,7 +10,7 @@ use mill_model::compose::ProjectOrigin;
 use mill_model::route::{ANY_HOST, wildcard_above};
 use mill_model::{ProjectName, ProjectSpec, Role, ServiceSpec};
 
-use crate::http::caller::Caller;
+use crate::caller::Caller;
 
 pub(super) fn check(
     cluster: &Cluster,

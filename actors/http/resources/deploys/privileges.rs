@@ -17,7 +17,7 @@ use mill_model::spec::{Place, VolumeMount};
 use mill_model::{Privileges, ProjectSpec, Projects, Role, WorkloadName};
 
 /// Refuses a config that asks for more of the nodes than `role` may use.
-pub(in crate::http) fn check(cluster: &Cluster, role: &Role, target: &ProjectSpec) -> Result<(), ApiError> {
+pub(crate) fn check(cluster: &Cluster, role: &Role, target: &ProjectSpec) -> Result<(), ApiError> {
     if *role == Role::Admin {
         return Ok(());
     }

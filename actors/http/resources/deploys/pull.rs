@@ -8,9 +8,9 @@ use mill_model::limits::WORKLOADS_PER_PROJECT_MAX;
 use mill_model::{ProjectName, ProjectSpec, TaskSpec};
 
 use super::images::{UnresolvedImage, check_registries, pin};
-use crate::http::router::{Answer, Call, Router};
+use crate::router::{Answer, Call, Router};
 
-pub(in crate::http) fn serve(router: &mut Router) {
+pub(crate) fn serve(router: &mut Router) {
     router.serve(deploys::PULL, pull);
 }
 

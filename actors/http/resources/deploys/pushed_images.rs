@@ -14,7 +14,7 @@ use super::images::containers_mut;
 ///
 /// # Errors
 /// The image belongs to a project that the caller may not see.
-pub(in crate::http) fn pin(
+pub(crate) fn pin(
     cluster: &Cluster,
     down: &DownNodes,
     role: &Role,
@@ -79,8 +79,7 @@ fn check_owner(role: &Role, image: &ImageRef) -> Result<(), ApiError> {
         .hint("push the image to this project"))
 }
 
-pub(in crate::http) const HINT: &str =
-    "`mill up` builds and sends it; `mill image push` sends one that is built";
+pub(crate) const HINT: &str = "`mill up` builds and sends it; `mill image push` sends one that is built";
 
 /// The warnings of a plan about such images.
 pub(super) fn note(unavailable: Vec<(WorkloadName, String)>, notes: &mut Notes) {

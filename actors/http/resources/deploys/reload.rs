@@ -15,10 +15,10 @@ use super::apply::{DeployIntent, begin};
 use super::begin::spec_with;
 use super::images::containers_mut;
 use super::{pushed_images, submit};
-use crate::http::lookup;
-use crate::http::router::{Answer, Call, Router};
+use crate::lookup;
+use crate::router::{Answer, Call, Router};
 
-pub(in crate::http) fn serve(router: &mut Router) {
+pub(crate) fn serve(router: &mut Router) {
     router.serve(deploys::RELOAD, reload);
 }
 

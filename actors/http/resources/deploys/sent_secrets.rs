@@ -18,9 +18,9 @@ use mill_model::limits::SECRETS_MAX;
 use mill_model::{ProjectName, ProjectSpec, SecretBox, SecretId, WorkloadName};
 use mill_secrets::SecretIndex;
 
-use crate::http::caller::Caller;
-use crate::http::resources::secrets::{seal_value, store, unfit};
-use crate::http::server::Server;
+use crate::caller::Caller;
+use crate::resources::secrets::{seal_value, store, unfit};
+use crate::server::Server;
 
 /// The values that the cluster doesn't have yet, each with the version that it would get.
 #[derive(Default)]

@@ -24,14 +24,14 @@ use super::{
     abstract_sockets, anonymous_volumes, grants, image_settings, mounts, origin, privileges, pushed_images,
     run_actions, volume_sizes,
 };
-use crate::http::caller::Caller;
-use crate::http::refusal::rejected_write;
-use crate::http::resources::routes;
-use crate::http::resources::secrets::{shelf, sizes};
-use crate::http::router::{Answer, Call, Router};
-use crate::http::server::Server;
+use crate::caller::Caller;
+use crate::refusal::rejected_write;
+use crate::resources::routes;
+use crate::resources::secrets::{shelf, sizes};
+use crate::router::{Answer, Call, Router};
+use crate::server::Server;
 
-pub(in crate::http) fn serve(router: &mut Router) {
+pub(crate) fn serve(router: &mut Router) {
     router.serve(plan::PLAN, plan).serve(deploys::DEPLOY, deploy);
 }
 
@@ -92,7 +92,7 @@ fn intent(
 }
 
 /// Checks and pins a config of which one service is run once, and stores its secrets.
-pub(in crate::http) async fn prepare_run(
+pub(crate) async fn prepare_run(
     server: &Server,
     caller: &Caller,
     request: &DeployRequest,
@@ -313,7 +313,7 @@ fn pin_secrets(
     })
 }
 
-pub(in crate::http) fn facts(cluster: &Cluster, spec: &ProjectSpec, seal: &dyn Seal) -> ClusterFacts {
+pub(crate) fn facts(cluster: &Cluster, spec: &ProjectSpec, seal: &dyn Seal) -> ClusterFacts {
     let elsewhere = cluster.projects.values().filter(|project| project.name != spec.name);
     let services = elsewhere.flat_map(|project| {
         project.services.iter().map(|(name, service)| {

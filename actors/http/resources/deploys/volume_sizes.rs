@@ -18,10 +18,10 @@ use mill_model::{Bytes, NodeName, ProjectSpec, VolumeId};
 use mill_views::plan::Notes;
 
 use super::privileges::may_run;
-use crate::http::caller::Caller;
-use crate::http::resources::top::{self, human};
-use crate::http::resources::{replaced_data, transfers, volumes};
-use crate::http::server::Server;
+use crate::caller::Caller;
+use crate::resources::top::{self, human};
+use crate::resources::{replaced_data, transfers, volumes};
+use crate::server::Server;
 
 /// The room that each node which answers can still reserve.
 type Rooms = BTreeMap<NodeName, Bytes>;

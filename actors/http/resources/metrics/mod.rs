@@ -12,6 +12,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use axum::response::{IntoResponse as _, Response};
 use futures::future::join_all;
 use http::header::CONTENT_TYPE;
+use mill_actors::backend::Backend;
+use mill_actors::kit::ActorInfo;
+use mill_actors::monitor::{problems, usage};
+use mill_actors::recorder;
 use mill_api::status;
 use mill_api::top::{Top, TopAlloc};
 use mill_drivers::volumes::VolumeStatus;
@@ -23,13 +27,9 @@ use mill_views::View;
 use tracing::debug;
 
 use self::exposition::{Exposition, Kind, Labels};
-use crate::backend::Backend;
-use crate::http::router::{Answer, Call, Router};
-use crate::kit::ActorInfo;
-use crate::monitor::{problems, usage};
-use crate::recorder;
+use crate::router::{Answer, Call, Router};
 
-pub(in crate::http) fn serve(router: &mut Router) {
+pub(crate) fn serve(router: &mut Router) {
     router.serve(status::METRICS, page);
 }
 

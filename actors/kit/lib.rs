@@ -33,8 +33,6 @@ mod context;
 mod introspect;
 mod job;
 mod mailbox;
-#[cfg(test)]
-pub(crate) mod probe;
 mod ractor_adapter;
 mod run;
 mod stats;
@@ -49,7 +47,7 @@ pub use actor::{Actor, Crash, Message};
 pub use address::{ActorUnavailable, Address, AskError, Reply, TryTellError};
 pub use context::{ActorContext, ChildError};
 pub use introspect::{ActorInfo, Introspect, RestartError};
-pub(crate) use job::{Job, JobError, JobResult};
+pub use job::{Job, JobError, JobResult};
 pub use stats::{Busy, LastError, LifecycleState};
 pub use supervisor::Restart;
 pub use tasks::{TaskHandle, TaskPanicked, TimerHandle};

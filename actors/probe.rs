@@ -1,4 +1,4 @@
-//! A neighbour for tests of one room: an actor that hands every message it is told to the test.
+//! An actor for tests, which passes every message that it receives to the test.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use mill_model::Timings;
 use serde_json::Value;
 use tokio::sync::mpsc;
 
-use super::{Actor, ActorContext, ActorTree, Crash, Message};
+use crate::kit::{Actor, ActorContext, ActorTree, Crash, Message};
 
 /// Starts a neighbour; what it is told comes out at the other end. It lives as long as the tree is held.
 pub(crate) async fn probe<M: Message>(name: &str) -> (ActorTree<M>, mpsc::UnboundedReceiver<M>) {

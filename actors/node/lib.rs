@@ -24,6 +24,18 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use mill_actors::agent;
+use mill_actors::backups::BackupPlan;
+use mill_actors::containerd::Containerd;
+use mill_actors::kit::{
+    Actor, ActorContext, ActorTree, Address, Crash, Reply, Restart, StartError, StopError, TaskHandle,
+    TaskPanicked,
+};
+use mill_actors::member::Channels;
+use mill_actors::plane::ProbeTable;
+use mill_actors::plane_link::{self, PlaneLink, ServedIngress};
+use mill_actors::raft::{self, PublishedState};
+use mill_actors_http::InternodeListener;
 use mill_api::ApiError;
 use mill_api::daemon::{InitRequest, Initialized};
 use mill_api::join::{JoinCluster, JoinedCluster};
@@ -39,23 +51,11 @@ use strum::IntoStaticStr;
 use tokio::sync::watch;
 use tracing::{info, warn};
 
-use crate::agent;
-use crate::backups::BackupPlan;
-use crate::containerd::Containerd;
-use crate::http::InternodeListener;
-use crate::kit::{
-    Actor, ActorContext, ActorTree, Address, Crash, Reply, Restart, StartError, StopError, TaskHandle,
-    TaskPanicked,
-};
-use crate::member::Channels;
-pub use crate::member::Settings;
-use crate::plane::ProbeTable;
-use crate::plane_link::{self, PlaneLink, ServedIngress};
-use crate::raft::{self, PublishedState};
 use backend::Doctor;
 use init::{BootstrapResult, PendingInit};
 use join::PendingJoin;
 use member_actors::MemberActors;
+pub use mill_actors::member::Settings;
 
 /// Messages to the root actor.
 #[derive(Debug, IntoStaticStr)]

@@ -18,6 +18,9 @@
 mod caches;
 mod caller;
 mod dashboard;
+#[cfg(test)]
+#[path = "../examples.rs"]
+mod examples;
 mod lookup;
 mod other_nodes;
 mod rate_limit;
@@ -36,6 +39,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use arc_swap::ArcSwap;
+use mill_actors::backend::Member;
+use mill_actors::kit::{Actor, ActorContext, Crash, TaskHandle, TaskPanicked};
+use mill_actors::monitor::Observer;
 use mill_model::limits::EXEC_SESSIONS_MAX;
 use rustls::ServerConfig;
 use serde_json::{Value, json};
@@ -47,9 +53,6 @@ use tokio_util::task::TaskTracker;
 pub use transport::internode::{InternodeListener, Service};
 pub use transport::listen::ListenError;
 
-use crate::backend::Member;
-use crate::kit::{Actor, ActorContext, Crash, TaskHandle, TaskPanicked};
-use crate::monitor::Observer;
 use server::{Inner, Server};
 use transport::listen::{self, ConnectionServer};
 
