@@ -127,6 +127,7 @@ pub const CORE: &[Scenario] = &[
     outages::OUTAGES,
     compose::UP,
     compose_data::KEEPS,
+    upgraded::FROM_D4583BA,
     upgraded::FROM_2A6A27C,
     upgraded::FROM_071FAA5,
     upgraded::FROM_570E751,

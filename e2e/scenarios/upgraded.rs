@@ -11,6 +11,8 @@ use crate::harness::json::Fields as _;
 use crate::harness::world::{SETTLES_WITHIN, endpoint, observed, settled};
 use crate::harness::{Context as _, Failed, Machine, PollResult, until};
 
+pub(super) const FROM_D4583BA: Scenario =
+    Scenario { name: "rolling_upgrade_d4583ba", setup: ScenarioSetup::Older("d4583ba", with_same_features) };
 pub(super) const FROM_2A6A27C: Scenario =
     Scenario { name: "rolling_upgrade_2a6a27c", setup: ScenarioSetup::Older("2a6a27c", with_volume) };
 pub(super) const FROM_071FAA5: Scenario =
@@ -40,6 +42,16 @@ service "web" {{
 
 fn with_config_file(machine: &Machine, older: &Path) -> Result<(), Failed> {
     upgraded(&mut old_cluster(machine, older, "")?, machine.mill.binary())
+}
+
+/// The release has all fields that [`last`] tries, so nothing is refused during its upgrade.
+fn with_same_features(machine: &Machine, older: &Path) -> Result<(), Failed> {
+    let mut hosts = old_cluster(machine, older, "on-deploy #false")?;
+    upgrade_all_but_last(&mut hosts, machine.mill.binary())?;
+    let ran = lives(&hosts)?;
+    upgrade(&mut hosts.all[2], machine.mill.binary()).or_fail("the last")?;
+    expect(lives(&hosts)? == ran, "an upgrade restarts nothing", lives(&hosts)?)?;
+    deploys(&hosts, 2, "v4")
 }
 
 /// The release didn't record that a volume has data. After the upgrade, such a volume isn't created again.
@@ -106,6 +118,12 @@ fn old_cluster(machine: &Machine, older: &Path, task_fields: &str) -> Result<Hos
 }
 
 fn upgraded(hosts: &mut Hosts, new: &Path) -> Result<(), Failed> {
+    let level = upgrade_all_but_last(hosts, new)?;
+    last(hosts, new, level)
+}
+
+/// Upgrades two of the three nodes, and deploys through old and new ones. Returns the level of the log.
+fn upgrade_all_but_last(hosts: &mut Hosts, new: &Path) -> Result<u64, Failed> {
     deploys(hosts, 1, "v0").or_fail("by the version before alone")?;
     let ran = lives(hosts)?;
 
@@ -126,7 +144,7 @@ fn upgraded(hosts: &mut Hosts, new: &Path) -> Result<(), Failed> {
     // other version.
     deploys(hosts, 2, "v3").or_fail("by way of the last old one")?;
     expect(level(&hosts.all[0])? == before, "the log stays what the old one reads", level(&hosts.all[0])?)?;
-    last(hosts, new, before)
+    Ok(before)
 }
 
 /// A new client stops and starts the service, though the old nodes know no run states.
