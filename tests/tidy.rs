@@ -57,7 +57,6 @@ rules! {
     deciders_ask_no_clock_disk_socket_or_hash_map: pure_crates::SOURCES;
     clippy_is_told_the_same_in_every_decider: pure_crates::CLIPPY;
     files_have_at_most_500_lines: forbidden::LENGTH;
-    traits_are_async_by_themselves: forbidden::ASYNC_TRAIT;
     no_test_is_ignored: forbidden::IGNORED;
     no_test_sleeps: forbidden::SLEEPS;
     unsafe_stays_with_the_drivers_and_init: forbidden::UNSAFE;

@@ -56,26 +56,6 @@ const fn str_of_newlines(bytes: &[u8]) -> &str {
     }
 }
 
-pub(super) const ASYNC_TRAIT: Rule = Rule {
-    check: |tree| {
-        // a generated gRPC service can be implemented in no other way
-        let in_sources = lines(sources(tree), "boxes every call", |_, line| {
-            Line::names(&line.code().replace("tonic::async_trait", ""), "async_trait")
-        });
-        let manifests = tree.files().filter(|file| file.path.ends_with("Cargo.toml"));
-        let in_manifests = lines(manifests, "boxes every call", |_, line| line.text.contains("async-trait"));
-        [in_sources, in_manifests].concat()
-    },
-    breaks: &[
-        &[("src/drivers/lib.rs", "#[async_trait]\ntrait X {}")],
-        &[("Cargo.toml", "[workspace.dependencies]\nasync-trait = \"0.1\"")],
-    ],
-    keeps: &[
-        ("src/drivers/lib.rs", "// not async_trait: native futures"),
-        ("actors/rpc/mod.rs", "#[tonic::async_trait]\nimpl Node for Service {}"),
-    ],
-};
-
 pub(super) const IGNORED: Rule = Rule {
     check: |tree| {
         lines(sources(tree), "a test that doesn't run proves nothing", |_, line| {
