@@ -3,6 +3,7 @@
 mod containerd;
 pub(crate) mod halt;
 mod log_fields;
+mod log_filter;
 mod startup_errors;
 
 use std::ffi::OsString;
@@ -392,11 +393,7 @@ fn welcome(config: &NodeConfig) {
 }
 
 pub(crate) fn start_logging(log: &Log) {
-    use tracing_subscriber::EnvFilter;
-    // These write a line for each visitor who leaves early, and for each question. Mill's own code logs what matters of it.
-    let quiet = "pingora=off,hickory=off";
-    let filter = EnvFilter::try_new(format!("{quiet},{}", log.filter));
-    let filter = filter.unwrap_or_else(|_| EnvFilter::new(format!("{quiet},info")));
+    let filter = log_filter::from_setting(&log.filter);
     let to_stderr = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
     // Refused only if logging was started before.
     let _ = match log.json {
