@@ -7,9 +7,13 @@ _list:
 demo:
     cargo demo
 
-# Everything that must pass
+# The tests, a short simulation and the quick scenarios
 test:
     cargo prove
+
+# Everything that must pass, on the last commit
+ci:
+    .ci/run
 
 # Format, lints, licences, documentation, the rules of the house
 check:
@@ -39,7 +43,7 @@ asan:
 e2e *NAMES:
     cargo xtask e2e {{ NAMES }}
 
-# What `just test` leaves out: all scenarios, Debian's kernel, measurements: two hours
+# What `just ci` leaves out: all scenarios, Debian's kernel, measurements: two hours
 prove-long:
     cargo xtask prove-long
 

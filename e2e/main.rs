@@ -10,7 +10,7 @@ use mill_e2e::harness::rotation::Results;
 use mill_e2e::harness::runner::{self, Parallelism, Setup};
 use mill_e2e::harness::{Context as _, Failed, containerd, images, namespaces};
 use mill_e2e::scenarios::{
-    APPLICATIONS, CORE, FURTHER, NFS, ON_DOCKER, ON_STOCK_SERVERS, Scenario, ScenarioSetup,
+    APPLICATIONS, CORE, FURTHER, NFS, ON_DOCKER, ON_STOCK_SERVERS, QUICK, Scenario, ScenarioSetup,
     has_docker_compose,
 };
 
@@ -18,7 +18,7 @@ const USAGE: &str = "\
 mill-e2e list
     the names of all scenarios
 mill-e2e run --mill FILE --apps FILE --folder DIR [--faulty FILE] [--older DIR] [--deb FILE] [--long] [--vm]
-             [--due | NAME… | all]
+             [--due | NAME… | quick | all]
     runs the scenarios of these names, some at a time; without a name the core set;
     --due adds other scenarios: those that have failed, whose code has changed, or that passed longest ago;
     one that fails is run once more, alone;
@@ -42,7 +42,7 @@ fn main() -> ExitCode {
         Some(namespaces::PLAY) => runner::play(rest).map(|()| ExitCode::SUCCESS),
         Some("list") => list(),
         Some("run") => {
-            run(rest, &[CORE, FURTHER, APPLICATIONS, ON_DOCKER, ON_STOCK_SERVERS], Parallelism::Shared)
+            run(rest, &[CORE, QUICK, FURTHER, APPLICATIONS, ON_DOCKER, ON_STOCK_SERVERS], Parallelism::Shared)
         }
         Some("bench") => run(rest, &[BENCHES], Parallelism::Alone),
         Some("images") => push_images(rest),
@@ -56,6 +56,7 @@ fn main() -> ExitCode {
 
 fn list() -> Result<ExitCode, Failed> {
     for (heading, scenarios) in [
+        ("quick set:", QUICK),
         ("core set:", CORE),
         ("in turns:", FURTHER),
         ("real applications:", APPLICATIONS),
@@ -123,6 +124,7 @@ fn chosen(names: &[String], known: &[&'static [Scenario]]) -> Result<Vec<&'stati
     let all = || known.iter().copied().flatten();
     match names {
         [] => Ok(known.first().copied().unwrap_or_default().iter().collect()),
+        [name] if name == "quick" => Ok(QUICK.iter().collect()),
         [name] if name == "all" => Ok(all().collect()),
         names => names
             .iter()

@@ -1,4 +1,4 @@
-# Runs the linters and tests for each change, and before a release. The end-to-end scenarios need a whole machine: see `cargo prove`.
+# Runs the linters and tests for each change, and before a release. The end-to-end scenarios need a whole machine: see `.ci/run`.
 name: test
 
 on:

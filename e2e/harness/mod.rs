@@ -16,6 +16,7 @@ pub mod failed;
 pub mod faulty;
 pub mod hosts;
 pub mod http;
+mod image_cache;
 pub mod images;
 pub mod json;
 pub mod leaks;

@@ -1,35 +1,30 @@
 //! Running scenarios, each on a machine of its own.
 
 use std::fs;
-use std::hash::{DefaultHasher, Hasher as _};
 use std::io::Write as _;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::num::NonZero;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::thread::{self, ScopedJoinHandle};
 use std::time::{Duration, Instant};
 
-use super::registry::Registry;
+use super::image_cache::{
+    IMAGES_VERSION, clear_those, prepare_applications, prepare_debian, prepare_images, prepare_own_images,
+};
 use super::servers::Servers;
 use super::stock::{self, StockServers};
-use super::tool::Tool;
 use super::until::let_pass;
-use super::{
-    Context as _, Failed, Machine, SystemdMachine, World, application_images, debian, images, namespaces,
-    systemd_machine, vm,
-};
+use super::{Context as _, Failed, Machine, SystemdMachine, World, namespaces, vm};
 use crate::bench::BENCHES;
-use crate::scenarios::{APPLICATIONS, CORE, FURTHER, ON_DOCKER, ON_STOCK_SERVERS, Scenario, ScenarioSetup};
+use crate::scenarios::{
+    APPLICATIONS, CORE, FURTHER, ON_DOCKER, ON_STOCK_SERVERS, QUICK, Scenario, ScenarioSetup,
+};
 
 /// Lines of each log that are shown of a scenario that failed.
 const LINES_SHOWN: usize = 40;
 
 /// Ends a scenario in which a command hangs. The slowest one takes under five minutes. Long forms have no limit.
 const SCENARIO_TIMEOUT: Duration = Duration::from_secs(600);
-
-/// Version of the image build. It changes when images are built differently, so that earlier ones aren't used.
-const IMAGES_VERSION: u32 = 10;
 
 /// Settings with which scenarios are run.
 #[derive(Debug, Clone)]
@@ -123,13 +118,15 @@ fn cores() -> usize {
     thread::available_parallelism().map_or(1, NonZero::get)
 }
 
-/// The scenarios' folder with all images, held for this run until the lock goes: two at once build them once.
-fn prepared(setup: &Setup) -> Result<(fs::File, PathBuf), Failed> {
+/// Builds the images that the scenarios need. The lock keeps two runs from building them at once.
+fn prepared(setup: &Setup, scenarios: &[&Scenario]) -> Result<(fs::File, PathBuf), Failed> {
     fs::create_dir_all(&setup.folder).or_fail("the scenarios' folder")?;
     let lock = fs::File::create(setup.folder.join("lock")).or_fail("the scenarios' lock")?;
     lock.lock().or_fail("the scenarios' lock")?;
     clear_dead_runs(&setup.folder);
-    let storage = prepare_images(setup)?;
+    let is_quick = |scenario: &&Scenario| QUICK.iter().any(|quick| quick.name == scenario.name);
+    let storage =
+        if scenarios.iter().all(is_quick) { prepare_own_images(setup)? } else { prepare_images(setup)? };
     Ok((lock, storage))
 }
 
@@ -143,7 +140,7 @@ pub fn run(
     parallelism: Parallelism,
     out: &mut (impl std::io::Write + Send),
 ) -> Result<Tally, Failed> {
-    let (lock, storage) = prepared(setup)?;
+    let (lock, storage) = prepared(setup, scenarios)?;
     let needs_systemd = scenarios
         .iter()
         .any(|scenario| matches!(scenario.setup, ScenarioSetup::Booted(_) | ScenarioSetup::Servers(_)));
@@ -226,12 +223,13 @@ pub fn run_in_vm(
     scenarios: &[&'static Scenario],
     out: &mut (impl std::io::Write + Send),
 ) -> Result<Tally, Failed> {
-    let (lock, storage) = prepared(setup)?;
+    let (lock, storage) = prepared(setup, scenarios)?;
     let images = storage.parent().or_fail("a folder of images")?.to_owned();
     let debian = setup.folder.join(format!("debian-{IMAGES_VERSION}"));
     let kernel = vm::Kernel::fetch(&setup.folder)?;
     drop(lock);
-    let (run, kept) = (setup.folder.join(format!("run-{}", std::process::id())), [images, debian]);
+    let run = setup.folder.join(format!("run-{}", std::process::id()));
+    let kept: Vec<PathBuf> = [images, debian].into_iter().filter(|folder| folder.exists()).collect();
     let shared = Mutex::new((Tally::default(), out));
     // Each of these machines takes one core.
     each(scenarios, cores(), |number, scenario| {
@@ -342,8 +340,9 @@ pub fn play(args: &[String]) -> Result<(), Failed> {
     let [name, folder, mill, storage, length, base, deb, older] = args else {
         return Err(Failed::because(format!("not the arguments of a scenario: {args:?}")));
     };
-    let mut known = CORE
+    let mut known = QUICK
         .iter()
+        .chain(CORE)
         .chain(FURTHER)
         .chain(ON_DOCKER)
         .chain(APPLICATIONS)
@@ -375,91 +374,6 @@ pub fn play(args: &[String]) -> Result<(), Failed> {
             play(&machine, SystemdMachine::start(Path::new(folder), Path::new(base))?, Path::new(deb))
         }
     }
-}
-
-/// A registry's storage with all images: found from an earlier run with the same programs, else filled.
-fn prepare_images(setup: &Setup) -> Result<PathBuf, Failed> {
-    let debian = setup.folder.join(format!("debian-{IMAGES_VERSION}"));
-    once(&debian, |registry| debian::push_all(&debian, registry))?;
-    let mut hasher = DefaultHasher::new();
-    hasher.write(&fs::read(&setup.apps).or_fail(format_args!("{}", setup.apps.display()))?);
-    hasher.write_u32(IMAGES_VERSION);
-    let images = setup.folder.join(format!("images-{:016x}", hasher.finish()));
-    if !images.join(DONE).exists() {
-        clear_older(&setup.folder, &[&debian, &images]);
-        let _ = fs::remove_dir_all(&images);
-        fs::create_dir_all(&images).or_fail("a folder for images")?;
-        Tool::new("cp").args(["--archive"]).args([debian.join(STORAGE), images.join(STORAGE)]).run()?;
-    }
-    once(&images, |registry| images::push_ours(&images, &setup.apps, registry))?;
-    Ok(images.join(STORAGE))
-}
-
-/// The same with the images of real applications added.
-fn prepare_applications(setup: &Setup, storage: &Path) -> Result<PathBuf, Failed> {
-    let folder = setup.folder.join(format!("applications-{IMAGES_VERSION}-{}", application_images::VERSION));
-    if !folder.join(DONE).exists() {
-        clear_those(&setup.folder, |name| name.starts_with("applications-"));
-        fs::create_dir_all(&folder).or_fail("a folder for images")?;
-        Tool::new("cp").args(["--archive"]).args([storage, &folder.join(STORAGE)]).run()?;
-    }
-    once(&folder, |registry| application_images::push_all(&folder, registry))?;
-    Ok(folder.join(STORAGE))
-}
-
-/// A Debian with systemd: found from an earlier run, else built.
-fn prepare_debian(setup: &Setup) -> Result<PathBuf, Failed> {
-    if setup.deb.is_none() {
-        return Err(Failed::because("a whole machine needs Mill's package: --deb FILE is missing"));
-    }
-    let base = setup.folder.join(format!("systemd-{}", systemd_machine::VERSION));
-    let done = setup.folder.join(format!("systemd-{}.{DONE}", systemd_machine::VERSION));
-    if !done.exists() {
-        clear_those(&setup.folder, |name| name.starts_with("systemd-"));
-        systemd_machine::prepare(&base)?;
-        fs::write(&done, "").or_fail("the scenarios' folder")?;
-    }
-    Ok(base)
-}
-
-/// In a folder of images: the registry's storage, and the mark that it is whole.
-const STORAGE: &str = "registry";
-const DONE: &str = "done";
-
-/// Lets `fill` push into a registry over `folder`, unless that was done before.
-fn once(folder: &Path, fill: impl FnOnce(SocketAddr) -> Result<(), Failed>) -> Result<(), Failed> {
-    if folder.join(DONE).exists() {
-        return Ok(());
-    }
-    fs::create_dir_all(folder).or_fail("a folder for images")?;
-    clear_those(folder, |name| name != STORAGE);
-    let registry = Registry::start(folder, &folder.join(STORAGE), free_address()?)?;
-    fill(registry.address())?;
-    drop(registry);
-    clear_those(folder, |name| name != STORAGE);
-    fs::write(folder.join(DONE), "").or_fail("a folder for images")
-}
-
-/// Removes images of earlier versions of programs and harness.
-fn clear_older(folder: &Path, kept: &[&Path]) {
-    let is_kept = |name: &str| kept.iter().any(|kept| kept.file_name().is_some_and(|kept| kept == name));
-    let of_images = |name: &str| name.starts_with("images-") || name.starts_with("debian-");
-    clear_those(folder, |name| of_images(name) && !is_kept(name));
-}
-
-/// Removes folders and files of these names.
-fn clear_those(folder: &Path, wanted: impl Fn(&str) -> bool) {
-    for entry in fs::read_dir(folder).into_iter().flatten().filter_map(Result::ok) {
-        let path = entry.path();
-        if entry.file_name().to_str().is_some_and(&wanted) {
-            let _ = if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
-        }
-    }
-}
-
-fn free_address() -> Result<SocketAddr, Failed> {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).or_fail("a free port")?;
-    listener.local_addr().or_fail("a free port")
 }
 
 /// Removes what runs left that were killed: their folders are named by process, and that process is gone.

@@ -118,7 +118,10 @@ pub enum ScenarioSetup {
     Stock(fn(StockServers, &Path) -> Result<(), Failed>),
 }
 
-/// The core set, which every full run plays: together they touch each subsystem once. The longest ones start first.
+/// The scenarios of `cargo prove`. They use only the images of `e2e/apps` and the packages of the unit tests.
+pub const QUICK: &[Scenario] = &[routes::ROUTES, secrets::SECRETS, formation::FORMATION, exec::EXEC];
+
+/// The core set, which CI adds in every run. With [`QUICK`] it touches each subsystem once. The longest ones start first.
 pub const CORE: &[Scenario] = &[
     backups::SHOP_RETURNS,
     own_data::NOTES,
@@ -132,14 +135,10 @@ pub const CORE: &[Scenario] = &[
     upgraded::FROM_071FAA5,
     upgraded::FROM_570E751,
     getting_started::TUTORIALS,
-    routes::ROUTES,
     private_network::THREE,
     like_docker::DATA,
-    secrets::SECRETS,
-    formation::FORMATION,
     killed_processes::KILLED,
     recovery::RECOVERY,
-    exec::EXEC,
     access::ROLES,
     tasks::TASKS,
     clean::CLEAN,
@@ -361,7 +360,7 @@ mod tests {
 
     #[test]
     fn each_scenario_has_a_name_of_its_own() {
-        let all = [CORE, FURTHER, APPLICATIONS, ON_DOCKER, ON_STOCK_SERVERS];
+        let all = [QUICK, CORE, FURTHER, APPLICATIONS, ON_DOCKER, ON_STOCK_SERVERS];
         let names: Vec<&str> = all.into_iter().flatten().map(|scenario| scenario.name).collect();
         assert_eq!(names.iter().collect::<BTreeSet<_>>().len(), names.len(), "{names:?}");
     }

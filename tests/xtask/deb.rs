@@ -129,7 +129,7 @@ fn pack(house: &Workspace, binary: &Binary, output: &Path, options: &[&str]) -> 
     install::deb(house)
         .within(&house.top)
         .env("CARGO_TARGET_DIR", &binary.target_directory.to_string_lossy())
-        .args(["--package", "mill", "--no-build", "--no-strip", "--output"])
+        .args(["--package", "mill", "--no-build", "--no-strip", "--compress-system", "--output"])
         .args([output])
         .args(["--deb-version", &format!("{}-1", version(house))])
         .args(options)

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
 
+use crate::prerequisites::{NEEDED_FOR_DEMO, NEEDED_FOR_TESTS, is_there};
 use crate::shell::{CommandError, PathContext as _, Shell, say};
 use crate::workspace::Workspace;
 
@@ -13,7 +14,6 @@ const NEEDED_TO_BUILD: &[(&str, &str)] = &[
     ("cc", "gcc"),
     ("cmake", "cmake"),
     ("make", "make"),
-    ("dpkg-shlibdeps", "dpkg-dev"),
     ("protoc", "protobuf-compiler"),
     ("/usr/include/stdlib.h", "libc6-dev"),
 ];
@@ -29,56 +29,28 @@ const NEEDED_FOR_ARM: &[(&str, &str)] = &[
 /// The same for packing a release.
 const NEEDED_FOR_RELEASE: &[(&str, &str)] = &[("dpkg-shlibdeps", "dpkg-dev"), ("rpmbuild", "rpm")];
 
-/// The same for the demo: a node, and a registry with images.
-const NEEDED_FOR_DEMO: &[(&str, &str)] = &[
-    ("containerd", "containerd"),
-    ("runc", "runc"),
-    ("nft", "nftables"),
-    ("docker-registry", "docker-registry"),
-    ("skopeo", "skopeo"),
-    ("umoci", "umoci"),
-    ("busybox", "busybox-static"),
-];
-
-/// The tests need these in addition.
-const NEEDED: &[(&str, &str)] = &[
-    // images and machines for scenarios
-    ("ip", "iproute2"),
-    ("iptables", "iptables"),
-    ("buildah", "buildah"),
+/// The same for the linters, and for the scenarios outside the quick set.
+const NEEDED_FOR_CI: &[(&str, &str)] = &[
+    ("dpkg-shlibdeps", "dpkg-dev"),
+    ("shellcheck", "shellcheck"),
     ("python3", "python3-venv"),
-    ("curl", "curl"),
-    ("openssl", "openssl"),
-    ("pebble", "pebble"),
     ("named", "bind9"),
     ("prometheus", "prometheus"),
-    ("tcpdump", "tcpdump"),
-    ("unshare", "util-linux"),
-    ("setpriv", "util-linux"),
-    ("mkfs.ext4", "e2fsprogs"),
-    ("mkfs.xfs", "xfsprogs"),
     ("strace", "strace"),
     // the console and the dashboard
     ("tmux", "tmux"),
     ("chromedriver", "chromium-driver"),
     ("/usr/share/fonts/truetype/dejavu/DejaVuSans.ttf", "fonts-dejavu-core"),
-    // stores of backups, and the program whose format they have
-    ("restic", "restic"),
-    ("xfs_io", "xfsprogs"),
-    ("/usr/lib/openssh/sftp-server", "openssh-sftp-server"),
     // shells that complete, the manual
     ("zsh", "zsh"),
     ("fish", "fish"),
     ("groff", "groff-base"),
     ("man", "man-db"),
     ("bpftool", "bpftool"),
-    ("shellcheck", "shellcheck"),
     // whole machines under systemd
     ("mmdebstrap", "mmdebstrap"),
     ("systemd-nspawn", "systemd-container"),
-    ("nsenter", "util-linux"),
     ("dpkg-deb", "dpkg"),
-    ("ssh", "openssh-client"),
 ];
 
 /// Programs that emulate a machine and list the modules of its kernel, with their packages.
@@ -137,10 +109,16 @@ pub(crate) fn all(house: &Workspace) -> Result<(), CommandError> {
     schemathesis(house)
 }
 
-/// Installs what is missing to build Mill and to run it; what only looks at its text takes minutes to build.
+/// Installs the packages of all scenarios and linters, but builds no tool.
 pub(crate) fn packages() -> Result<(), CommandError> {
+    for_tests()?;
+    missing_of(NEEDED_FOR_CI)
+}
+
+/// Installs what is missing for `cargo prove` and `cargo test`.
+pub(crate) fn for_tests() -> Result<(), CommandError> {
     for_demo()?;
-    missing_of(NEEDED)
+    missing_of(NEEDED_FOR_TESTS)
 }
 
 /// Installs what is missing to build Mill and run the demo.
@@ -149,7 +127,7 @@ pub(crate) fn for_demo() -> Result<(), CommandError> {
     missing_of(NEEDED_FOR_DEMO)
 }
 
-/// Installs what is missing to build Mill and its package.
+/// Installs what is missing to build Mill.
 pub(crate) fn to_build() -> Result<(), CommandError> {
     missing_of(NEEDED_TO_BUILD)
 }
@@ -168,7 +146,8 @@ pub(crate) fn for_release() -> Result<(), CommandError> {
 pub(crate) fn packages_of_scenarios() -> impl Iterator<Item = &'static str> {
     NEEDED_FOR_DEMO
         .iter()
-        .chain(NEEDED)
+        .chain(NEEDED_FOR_TESTS)
+        .chain(NEEDED_FOR_CI)
         .chain(NEEDED_FOR_MACHINES)
         .map(|(_, package)| *package)
         .chain(["virtiofsd"])
@@ -269,10 +248,11 @@ pub(crate) fn cargo_deny(house: &Workspace) -> Result<(), CommandError> {
 
 /// Installs cargo-deb, which builds Debian packages.
 pub(crate) fn cargo_deb(house: &Workspace) -> Result<(), CommandError> {
+    missing_of(&[("dpkg-shlibdeps", "dpkg-dev"), ("xz", "xz-utils")])?;
     tool(house, "cargo-deb", CARGO_DEB)
 }
 
-/// Builds a subcommand of cargo's unless it is there.
+/// Builds a subcommand of cargo's unless it is there. It runs for seconds, so optimizing it wouldn't pay.
 fn tool(house: &Workspace, name: &str, version: &str) -> Result<(), CommandError> {
     if own(house, name).exists() || Shell::new(name).args(["--version"]).succeeds() {
         return Ok(());
@@ -280,7 +260,8 @@ fn tool(house: &Workspace, name: &str, version: &str) -> Result<(), CommandError
     say(&format!("building {name} {version}, once for all clones"));
     let root = house.tools.to_string_lossy().into_owned();
     Shell::new("cargo")
-        .args(["install", "--locked", "--quiet", name, "--version", version, "--root", &root])
+        .args(["install", "--locked", "--quiet", "--debug", name, "--version", version, "--root", &root])
+        .env("CARGO_PROFILE_DEV_DEBUG", "false")
         .run()
 }
 
@@ -353,16 +334,6 @@ pub(crate) fn deny(house: &Workspace) -> Shell {
 /// cargo-deb, ours or the machine's.
 pub(crate) fn deb(house: &Workspace) -> Shell {
     run_tool(house, "cargo-deb")
-}
-
-/// A path that exists, or a program in `PATH` or where root's programs are.
-fn is_there(needed: &str) -> bool {
-    if needed.starts_with('/') {
-        return Path::new(needed).exists();
-    }
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let folders = std::env::split_paths(&path).chain(["/usr/sbin", "/sbin"].map(PathBuf::from));
-    folders.map(|folder| folder.join(needed)).any(|program| program.is_file())
 }
 
 /// Fails for everyone but root.

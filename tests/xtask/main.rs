@@ -6,6 +6,7 @@ use std::io::Write as _;
 use std::process::ExitCode;
 
 mod bpf;
+mod code_size;
 mod deb;
 mod debian;
 mod demo;
@@ -13,7 +14,9 @@ mod dist;
 mod failures;
 mod guard;
 mod install;
+mod lint;
 mod portable;
+mod prerequisites;
 mod previous_version;
 mod prove;
 mod room;
@@ -28,12 +31,13 @@ use workspace::Workspace;
 const USAGE: &str = "\
 cargo demo                  a tour of Mill on this machine; leaves it running
 cargo demo stop             ends what the tour left running
-cargo prove                 everything that must pass, and what ran
+cargo prove                 builds Mill; runs its tests, a short simulation and the quick scenarios
 
-cargo xtask install         what a build and the tests need, by apt-get
+cargo xtask install         installs the packages that a build and `cargo test` need
+cargo xtask ci              the checks that CI adds to `cargo prove`: linters, more seeds and scenarios, the demo
 cargo xtask check           format, lints, licences, documentation, the rules of the house: no tests of rooms
 cargo xtask portable        lints the client for macOS and Windows
-cargo xtask e2e [NAME…]     end-to-end scenarios: the core set, `all`, or names that `cargo xtask e2e list` prints;
+cargo xtask e2e [NAME…]     end-to-end scenarios: the core set, `quick`, `all`, or names that `cargo xtask e2e list` prints;
                             with --vm on Debian's own kernel, with control groups of version 2 alone;
                             with --debian NAME in another release, such as trixie, with its containerd
 cargo xtask asan            the state machine's tests under AddressSanitizer
@@ -65,7 +69,8 @@ fn run(house: &Workspace, words: &[&str]) -> Result<ExitCode, CommandError> {
         ["prove-long"] => prove::prove_long(house),
         ["check"] => prove::check(house),
         ["portable"] => portable::check(house).map(|()| ExitCode::SUCCESS),
-        ["install"] => install::all(house).map(|()| ExitCode::SUCCESS),
+        ["ci"] => prove::ci(house),
+        ["install"] => install::for_tests().map(|()| ExitCode::SUCCESS),
         ["e2e", names @ ..] => prove::scenarios(house, names),
         ["asan"] => prove::asan(house),
         ["sim", args @ ..] => prove::simulation(house, args),

@@ -9,11 +9,11 @@ use crate::workspace::Workspace;
 /// Released commits whose nodes work together with this version's during an upgrade, newest first.
 pub(crate) const RELEASES: [&str; 4] = ["d4583ba", "2a6a27c", "071faa5", "570e751"];
 
-/// The log level with which the upgrade scenarios last passed. With any other level, `cargo prove` builds the releases and
+/// The log level with which the upgrade scenarios last passed. With any other level, `cargo xtask ci` builds the releases and
 /// runs the scenarios. Update it afterwards, which saves a new machine those builds.
 const TESTED_LEVEL: u32 = 27;
 
-/// The same for the wire schema, as `git rev-parse --short=12 HEAD:protos/mill` prints it. With any other, `cargo prove` runs
+/// The same for the wire schema, as `git rev-parse --short=12 HEAD:protos/mill` prints it. With any other, CI runs
 /// the upgrade from the newest release.
 const TESTED_SCHEMA: &str = "3f6bccad0367";
 

@@ -1,25 +1,25 @@
-//! Everything that must pass.
+//! Runs the tests: `cargo prove`, the checks that CI adds, and the long run.
 
 use std::process::ExitCode;
 use std::time::Instant;
 
-use crate::bpf;
+use crate::code_size;
 use crate::deb;
 use crate::debian;
 use crate::dist;
 use crate::install;
-use crate::portable;
+use crate::lint::{advisories, static_checks};
 use crate::previous_version::{self, RELEASES};
 use crate::room;
-use crate::shell::{CommandError, Shell, say};
+use crate::shell::{CommandError, Shell};
 use crate::tally::{Outcome, Tally, counted, whole};
 use crate::workspace::{Profile, SELECTION, Workspace, host};
 
-/// Seeds of the simulation with one node. A change that breaks something shows within the first hundreds.
-const SEEDS: &str = "500";
+/// The simulation of `cargo prove`: its first seeds, and those that once found a bug.
+const SHORT_SIMULATION: [&str; 4] = ["--seeds", "20", "--clusters", "20"];
 
-/// Seeds of the simulation with a cluster.
-const CLUSTERS: &str = "160";
+/// The seeds that CI adds. A change that breaks something shows within the first hundreds.
+const LONGER_SIMULATION: [&str; 6] = ["--from", "20", "--seeds", "480", "--clusters", "140"];
 
 /// Scenarios that depend on the kernel. They run once more on Debian's, with control groups of version 2 alone.
 const ON_DEBIANS_KERNEL: [&str; 7] = [
@@ -32,20 +32,37 @@ const ON_DEBIANS_KERNEL: [&str; 7] = [
     "private_network",
 ];
 
+/// Builds Mill and runs its tests. It builds no other tool, target or release.
 pub(crate) fn prove(house: &Workspace) -> Result<ExitCode, CommandError> {
     install::must_be_root()?;
     let begun = Instant::now();
     let mut tally = Tally::default();
     room::make(house);
-    tally.step("install", || install::all(house).map(|()| Outcome::passed()));
+    tally.step("install", || install::for_tests().map(|()| Outcome::passed()));
     tally.step("build", || {
         house.build(&["--bins", "--tests"])?;
         house.build_for_scenarios().map(|()| Outcome::passed())
     });
+    tally.step("tests", || tests(house));
+    tally.step("simulation", || counted(sim(house).args(SHORT_SIMULATION)));
+    tally.step("scenarios", || counted(runner(house, Profile::Dev, "run")?.args(["quick"])));
+    Ok(code(tally.close(begun)))
+}
+
+/// Runs the checks that CI adds to [`prove`].
+pub(crate) fn ci(house: &Workspace) -> Result<ExitCode, CommandError> {
+    install::must_be_root()?;
+    let begun = Instant::now();
+    let mut tally = Tally::default();
+    tally.step("install", || install::all(house).map(|()| Outcome::passed()));
+    tally.step("build", || {
+        house.build(&["--bins"])?;
+        house.build_for_scenarios().map(|()| Outcome::passed())
+    });
+    tally.step("code size", || code_size::check(house).map(Outcome::all_of));
     tally.step("package", || deb::of_scenarios(house, Profile::Dev).map(|()| Outcome::passed()));
     static_checks(house, &mut tally);
-    tally.step("tests", || tests(house));
-    tally.step("simulation", || counted(sim(house).args(["--seeds", SEEDS, "--clusters", CLUSTERS])));
+    tally.step("simulation", || counted(sim(house).args(LONGER_SIMULATION)));
     let releases = previous_version::untested(house)?;
     if !releases.is_empty() {
         tally.step("old releases", || previous_version::build(house, releases).map(|()| Outcome::passed()));
@@ -55,7 +72,7 @@ pub(crate) fn prove(house: &Workspace) -> Result<ExitCode, CommandError> {
     Ok(code(tally.close(begun)))
 }
 
-/// Runs everything that has no place in a full run or a longer form there.
+/// Runs everything that is too slow for CI, and the long forms of the scenarios.
 pub(crate) fn prove_long(house: &Workspace) -> Result<ExitCode, CommandError> {
     install::must_be_root()?;
     let begun = Instant::now();
@@ -107,57 +124,6 @@ fn demo(house: &Workspace) -> Shell {
         .env("MILL_DEMO_DIR", &house.target.join("demo-proved").to_string_lossy())
         .env("MILL_CGROUP_PARENT", "/mill-demo-proved")
         .env("CARGO_NET_OFFLINE", "true")
-}
-
-/// Checks that run nothing of Mill.
-fn static_checks(house: &Workspace, tally: &mut Tally) {
-    tally.step("format", || whole(house.cargo().args(["fmt", "--all", "--check"])));
-    tally.step("clippy", || {
-        let clippy = house.cargo().args(["clippy", "--all-targets", "--quiet"]).args(SELECTION);
-        whole(clippy.args(["--", "-D", "warnings"]))
-    });
-    tally.step("macOS and Windows", || portable::check(house).map(|()| Outcome::passed()));
-    tally.step("deny", || {
-        let shell = install::deny(house).within(&house.top);
-        whole(shell.args(["--locked", "check", "--hide-inclusion-graph", "bans", "licenses", "sources"]))
-    });
-    tally.step("scripts", || scripts(house));
-    tally.step("bpf", || bpf::check(house).map(Outcome::all_of));
-}
-
-/// Lints the scripts that run on users' machines, and the workflow that publishes a release.
-fn scripts(house: &Workspace) -> Result<Outcome, CommandError> {
-    Shell::new("shellcheck")
-        .within(&house.top.join("src/mill/package"))
-        .args(["install.sh", "needrestart"])
-        .run()?;
-    Shell::new("shellcheck")
-        .within(&house.top.join("src/cli/machines/scripts"))
-        .args(["--shell=sh", "facts.sh", "install.sh"])
-        .run()?;
-    Shell::new("shellcheck")
-        .within(&house.top)
-        .args(["actors/http/resources/builder.sh", "e2e/harness/builder_image.sh"])
-        .run()?;
-    let Some(actionlint) = install::actionlint(house)? else {
-        say("skipped: the workflow needs actionlint, or micromamba to install it");
-        return Ok(Outcome::passed());
-    };
-    whole(actionlint.within(&house.top).args([
-        ".github/workflows/release.yml",
-        ".github/workflows/test.yml",
-        "config-examples/github-actions/deploy.yml",
-    ]))
-}
-
-/// Checks the dependencies against the RustSec database. An offline machine can't, and counts no check as passed.
-fn advisories(house: &Workspace) -> Result<Outcome, CommandError> {
-    let deny = || install::deny(house).within(&house.top);
-    if !deny().args(["fetch", "db"]).status()?.success() {
-        say("skipped: the RustSec database can't be fetched");
-        return Ok(Outcome::all_of(0));
-    }
-    whole(deny().args(["--locked", "check", "advisories"]))
 }
 
 /// Unit, golden, cluster and tidy tests: by cargo-nextest where there is one, which runs and bounds each by itself.
