@@ -388,7 +388,10 @@ async fn a_program_is_ended_by_its_parent_when_the_lease_is_let_go() {
     runtime.start(&service).await.unwrap();
     let attached = attach(&host, "web-2222.1", "busybox setsid sleep 63345 & sleep 63346", None).await;
     until("both run", async || runs("sleep 63345") && runs("sleep 63346")).await;
-    let is_lease = |path: &Path| path.extension().is_some_and(|extension| extension == "lease");
+    // Under `cargo test`, this process also holds the leases of other tests.
+    let is_lease = |path: &Path| {
+        path.starts_with(host.dir.path()) && path.extension().is_some_and(|extension| extension == "lease")
+    };
     let held = std::fs::read_dir("/proc/self/fd")
         .unwrap()
         .flatten()
