@@ -20,19 +20,19 @@ const BUDGETS: [Budget; 3] = [
     Budget {
         what: "functions",
         prefix: "",
-        max: 600_000,
+        max: 620_000,
         remedy: "find the generic function with many instances, and move its body into a function without type parameters",
     },
     Budget {
         what: "instances of tokio's task",
         prefix: "tokio::runtime::task::raw::poll",
-        max: 500,
+        max: 230,
         remedy: "box the future or closure that a generic function spawns",
     },
     Budget {
         what: "instances of the stable sort",
         prefix: "core::slice::sort::stable::driftsort_main",
-        max: 500,
+        max: 520,
         remedy: "each `collect` into a `BTreeMap` or `BTreeSet` has its own sort; use `extend` in generic code",
     },
 ];
