@@ -78,7 +78,7 @@ pub struct Args {
     pub entrance: InternodeListener,
 }
 
-/// The API over a node that `B` stands for.
+/// The actor that serves the API.
 pub struct Http {
     server: Server,
     socket: PathBuf,

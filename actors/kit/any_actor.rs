@@ -33,12 +33,12 @@ pub(super) trait AnyActor: Send {
     fn observe(&self) -> Value;
 }
 
-struct Started<A: Actor> {
+struct ActorInstance<A: Actor> {
     ctx: ActorContext<A>,
     actor: A,
 }
 
-impl<A: Actor> AnyActor for Started<A> {
+impl<A: Actor> AnyActor for ActorInstance<A> {
     fn handle(&mut self, msg: AnyMessage) -> BoxFuture<'_, Result<(), Crash>> {
         Box::pin(async move {
             // An address and a context accept only the actor's own message type.
@@ -75,7 +75,7 @@ impl ActorFactory {
             Box::pin(async move {
                 let ctx = ActorContext::new(mailbox, slot);
                 let actor = A::start(&ctx, args).await?;
-                Ok(Box::new(Started { ctx, actor }) as Box<dyn AnyActor>)
+                Ok(Box::new(ActorInstance { ctx, actor }) as Box<dyn AnyActor>)
             })
         };
         Self { kind: short_name(type_name::<A>()), start: Arc::new(start) }
