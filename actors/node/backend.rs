@@ -111,6 +111,7 @@ impl Backend for NodeBackend {
             ahead,
             used,
             unmapped,
+            profile_failure: self.drivers().containers.profile_failure(),
             ingress_trouble,
             standings,
             apart,

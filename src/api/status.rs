@@ -69,6 +69,10 @@ const PUBLIC_DATABASE: Advice = Advice::mend(
     "close it with `mill up --close-port SERVICE:PORT`, or confirm it with `--open-port SERVICE:PORT`",
 );
 
+const APPARMOR: Advice = Advice::mend(
+    "new containers on the node run without the profile `mill-default`",
+    "install the package apparmor, version 3 or later, and run `systemctl restart mill`; `mill restart` then confines a service again",
+);
 const CONTAINER_PATHS: Advice = Advice::mend(
     "connections of containers fail or hang, although they may be healthy",
     "`mill doctor` on the node names the firewall rule or the setting that is missing",
@@ -171,9 +175,11 @@ pub enum Alarm {
     TokenExpires,
     /// The cluster's CA ends soon.
     CaExpires,
+    /// The node can't load the default AppArmor profile.
+    AppArmor,
 }
 
-mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, StoreBackup, Store, StoreDirectory, Verification, Apart, Runtime, VolumeFull, VolumeCritical, VolumeMissing, VolumeDamaged, VolumeSetAside, VolumeWaits, VolumeStuck, Standby, VolumeUnconfirmed, VolumeDiverged, FileServer, Sealed, DiskFilling, DiskFull, PasswordExpires, ClockSet, Notification, Shipping, PublicDatabase, ContainerPaths, NetworkOverlap, TokenExpires, CaExpires);
+mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, StoreBackup, Store, StoreDirectory, Verification, Apart, Runtime, VolumeFull, VolumeCritical, VolumeMissing, VolumeDamaged, VolumeSetAside, VolumeWaits, VolumeStuck, Standby, VolumeUnconfirmed, VolumeDiverged, FileServer, Sealed, DiskFilling, DiskFull, PasswordExpires, ClockSet, Notification, Shipping, PublicDatabase, ContainerPaths, NetworkOverlap, TokenExpires, CaExpires, AppArmor);
 
 impl Alarm {
     pub const fn as_str(self) -> &'static str {
@@ -211,6 +217,7 @@ impl Alarm {
             Self::PublicDatabase => "a database port is public",
             Self::TokenExpires => "a token expires",
             Self::CaExpires => "the cluster's CA expires",
+            Self::AppArmor => "this node can't load its AppArmor profile",
             Self::ContainerPaths => "a path of the container network is blocked",
             Self::NetworkOverlap => "two networks overlap",
             Self::Shipping => "logs or traces can't be shipped",
@@ -252,6 +259,7 @@ impl Alarm {
             Self::PublicDatabase => "public_database",
             Self::TokenExpires => "token_expires",
             Self::CaExpires => "ca_expires",
+            Self::AppArmor => "apparmor",
             Self::ContainerPaths => "container_paths",
             Self::NetworkOverlap => "network_overlap",
         }
@@ -336,6 +344,7 @@ impl Alarm {
             Self::PublicDatabase => PUBLIC_DATABASE,
             Self::TokenExpires => TOKEN_EXPIRES,
             Self::CaExpires => CA_EXPIRES,
+            Self::AppArmor => APPARMOR,
             Self::ContainerPaths => CONTAINER_PATHS,
             Self::NetworkOverlap => NETWORK_OVERLAP,
             Self::Shipping => crate::shipping::UNSHIPPED,

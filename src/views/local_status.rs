@@ -20,6 +20,8 @@ pub struct LocalStatus {
     pub used: Arc<BTreeMap<ContainerName, Usage>>,
     /// Reason why the node's kernel maps no ports. `None` if it does.
     pub unmapped: Option<String>,
+    /// Reason why the node can't load the default AppArmor profile.
+    pub profile_failure: Option<String>,
     /// Reason why the node doesn't serve all routes. `None` if it does.
     pub ingress_trouble: Option<String>,
     /// Health of the other nodes as far as it is known, and since when.

@@ -66,6 +66,7 @@ pub fn of_node(view: &View<'_>, node: &NodeName) -> Vec<Warning> {
             Alarm::Ingress,
             moment.ingress_trouble.as_ref().map(|trouble| format!(": {trouble}; other nodes do")),
         ),
+        (Alarm::AppArmor, moment.profile_failure.as_ref().map(|why| format!(": {why}"))),
         (Alarm::Backup, moment.backup_trouble.as_ref().map(|trouble| format!(": {trouble}"))),
         (Alarm::ClockSet, view.jump.map(jump)),
     ];

@@ -251,6 +251,10 @@ impl Containers for FakeContainers {
         format!("boot {}", self.state().boots)
     }
 
+    fn profile_failure(&self) -> Option<String> {
+        None
+    }
+
     async fn start_when(
         &self,
         launch: &Launch,

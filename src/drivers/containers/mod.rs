@@ -55,6 +55,9 @@ pub trait Containers: Send + Sync + 'static {
     /// Identifies the machine's present boot: no container outlives it. Empty: it isn't known.
     fn boot(&self) -> String;
 
+    /// Returns the reason why the default AppArmor profile can't be loaded, on a node that has AppArmor.
+    fn profile_failure(&self) -> Option<String>;
+
     /// Returns an error if the runtime doesn't answer within this time.
     async fn probe(&self, within: Duration) -> Result<(), ContainerError>;
 

@@ -8,7 +8,7 @@ use std::fs;
 use std::io::{self, Write as _};
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use mill_model::ContainerOptions;
 use tracing::warn;
@@ -24,27 +24,74 @@ const PARSER: &str = "/sbin/apparmor_parser";
 /// Lists the loaded profiles as `NAME (MODE)`. It exists only if AppArmor is enabled.
 const LOADED: &str = "/sys/kernel/security/apparmor/profiles";
 
-/// True once this process has loaded the default profile. The kernel may have that of an earlier version.
-static IS_CURRENT: Mutex<bool> = Mutex::new(false);
+/// Fixes the features that the profiles mediate. Without it, a newer AppArmor denies those that they don't mention, such as
+/// user namespaces. The parser takes only one such line.
+const ABI: &str = "abi <abi/3.0>,\n";
 
-/// Returns a loaded profile. `None`: the container runs unconfined.
-pub(super) async fn profile_for(options: &ContainerOptions) -> Result<Option<String>, StartError> {
-    let name = wanted(options);
-    if name == UNCONFINED {
-        return Ok(None);
-    }
-    let Ok(loaded) = fs::read_to_string(LOADED) else { return Ok(None) };
-    let is_loaded = loaded.lines().any(|line| line.rsplit_once(" (").is_some_and(|(known, _)| known == name));
+/// Mill's own profiles.
+#[derive(Debug, Default)]
+pub(super) struct Profiles {
+    /// True once this process has loaded them. The kernel may have those of an earlier version.
+    is_current: Mutex<bool>,
+    failure: Mutex<Option<String>>,
+}
 
-    if name == DEFAULT || name == BUILDER {
-        if let Err(error) = files::off_thread(move || ensure_default(is_loaded)).await.flatten() {
-            warn!(%error, "failed to load the AppArmor profile, so the container runs without one; install the package apparmor");
+impl Profiles {
+    /// Returns a loaded profile. `None`: the container runs unconfined.
+    pub(super) async fn choose(
+        self: &Arc<Self>,
+        options: &ContainerOptions,
+    ) -> Result<Option<String>, StartError> {
+        let name = wanted(options);
+        if name == UNCONFINED {
             return Ok(None);
         }
-    } else if !is_loaded {
-        return Err(StartError::NoProfile { name: name.to_owned() });
+        let Some(is_loaded) = is_loaded(name) else { return Ok(None) };
+
+        if name == DEFAULT || name == BUILDER {
+            let profiles = Arc::clone(self);
+            if !files::off_thread(move || profiles.ensure(is_loaded)).await.unwrap_or(false) {
+                return Ok(None);
+            }
+        } else if !is_loaded {
+            return Err(StartError::NoProfile { name: name.to_owned() });
+        }
+        Ok(Some(name.to_owned()))
     }
-    Ok(Some(name.to_owned()))
+
+    /// Loads the profiles if AppArmor is enabled. Running containers get the new rules too. It blocks.
+    pub(super) fn prepare(&self) {
+        if let Some(is_loaded) = is_loaded(DEFAULT) {
+            self.ensure(is_loaded);
+        }
+    }
+
+    /// Returns the reason for which the last attempt to load them failed.
+    pub(super) fn failure(&self) -> Option<String> {
+        self.failure.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Returns true if the kernel has the current profiles.
+    fn ensure(&self, is_loaded: bool) -> bool {
+        let mut is_current = self.is_current.lock().unwrap_or_else(PoisonError::into_inner);
+        if is_loaded && *is_current {
+            return true;
+        }
+
+        let failure = load().err().map(|error| format!("{PARSER}: {error}"));
+        if let Some(error) = &failure {
+            warn!(%error, "failed to load the AppArmor profile, so containers start without one");
+        }
+        *is_current = failure.is_none();
+        *self.failure.lock().unwrap_or_else(PoisonError::into_inner) = failure;
+        *is_current
+    }
+}
+
+/// Returns `None` if AppArmor isn't enabled.
+fn is_loaded(name: &str) -> Option<bool> {
+    let loaded = fs::read_to_string(LOADED).ok()?;
+    Some(loaded.lines().any(|line| line.rsplit_once(" (").is_some_and(|(known, _)| known == name)))
 }
 
 /// The default profile would take away the access to the node that an admin has granted.
@@ -64,16 +111,11 @@ fn wanted(options: &ContainerOptions) -> &str {
 /// The builder's profile is the default one, except that it may mount.
 fn profiles() -> String {
     let default = include_str!("mill-default.apparmor");
-    default.to_owned()
-        + &default.replace(DEFAULT, BUILDER).replace("deny mount,", "mount, umount, pivot_root,")
+    let builder = default.replace(DEFAULT, BUILDER).replace("deny mount,", "mount, umount, pivot_root,");
+    [ABI, default, &builder].concat()
 }
 
-fn ensure_default(is_loaded: bool) -> io::Result<()> {
-    let mut is_current = IS_CURRENT.lock().unwrap_or_else(PoisonError::into_inner);
-    if is_loaded && *is_current {
-        return Ok(());
-    }
-
+fn load() -> io::Result<()> {
     let mut parser = Command::new(PARSER)
         .args(["--replace", "--skip-cache"])
         .stdin(Stdio::piped())
@@ -84,9 +126,7 @@ fn ensure_default(is_loaded: bool) -> io::Result<()> {
     if !output.status.success() {
         return Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned()));
     }
-    written.transpose()?;
-    *is_current = true;
-    Ok(())
+    written.transpose().map(drop)
 }
 
 #[cfg(test)]

@@ -105,6 +105,7 @@ struct RuntimeState {
     bundles: bundle::Bundles,
     lost_shims: shims::LostShims,
     datapath: KernelDatapath,
+    profiles: Arc<apparmor::Profiles>,
     /// Id of the machine's boot (random(4)).
     boot: String,
     /// Executed programs so far, with the time of this Mill's start as their names.
@@ -130,6 +131,7 @@ impl Runtime {
             containerd: Containerd::new(&config.socket, timings),
             datapath: KernelDatapath::new(&cgroups, &config.state),
             cgroups,
+            profiles: Arc::default(),
             account: Mutex::default(),
             disk_use: disk_use::DiskUse::default(),
             volume_locks: NamedLocks::default(),
@@ -148,12 +150,13 @@ impl Runtime {
     }
 
     /// Prepares what every container start needs, so that the first start doesn't have to wait: a memory file system,
-    /// and the program with which each container begins. Callers that start containers should call this first. It can
-    /// be called at any time and repeatedly.
+    /// the program with which each container begins, and the AppArmor profiles. Callers that start containers should
+    /// call this first. It can be called at any time and repeatedly.
     ///
     /// # Errors
     /// The file system can't be mounted or written.
     pub fn prepare(&self) -> Result<(), ContainerError> {
+        self.shared.profiles.prepare();
         let memory = &self.shared.memory;
         memory.prepare().map_err(|source| ContainerError::State {
             path: memory.folder().to_owned(),
@@ -181,6 +184,10 @@ impl Runtime {
 impl Containers for Runtime {
     fn boot(&self) -> String {
         self.shared.boot.clone()
+    }
+
+    fn profile_failure(&self) -> Option<String> {
+        self.shared.profiles.failure()
     }
 
     async fn start_when(

@@ -18,7 +18,7 @@ use super::{
     LEASE_PREFIX, MAPPING_LABEL, NETWORK_NAMESPACE, RuntimeState, SHIM, STOP_LABEL, file_images, host, layer,
     names, string_map, text, told,
 };
-use super::{apparmor, binds};
+use super::binds;
 use crate::cdi::{Edits, Registry};
 use crate::cgroups::OomScale;
 use crate::containerd::{RuntimeError, SNAPSHOTTER};
@@ -215,7 +215,7 @@ impl RuntimeState {
             binds,
             edits,
             network,
-            apparmor: apparmor::profile_for(&launch.options).await?,
+            apparmor: self.profiles.choose(&launch.options).await?,
         };
         Ok((oci::spec(launch, image, &found, &self.host)?, laid))
     }
