@@ -136,6 +136,7 @@ impl LineConnection {
 #[cfg(test)]
 mod tests {
     use std::net::TcpListener;
+    use std::sync::mpsc;
 
     use super::*;
 
@@ -143,10 +144,11 @@ mod tests {
     fn a_client_that_is_not_answered_once_says_so() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let at = listener.local_addr().unwrap();
+        let (stop, stopped) = mpsc::channel();
         let server = thread::spawn(move || {
             let (connection, _) = listener.accept().unwrap();
             let mut lines = BufReader::new(connection.try_clone().unwrap());
-            for _ in 0..3 {
+            while stopped.try_recv().is_err() {
                 lines.read_line(&mut String::new()).unwrap();
                 (&connection).write_all(b"+PONG\r\n").unwrap();
             }
@@ -156,8 +158,11 @@ mod tests {
             thread::yield_now();
         }
         steady.all_answered().unwrap();
+        stop.send(()).unwrap();
         server.join().unwrap();
-        while steady.asked() < 4 {
+        // The last answer may not be counted yet.
+        let answered = steady.asked() + 1;
+        while steady.asked() <= answered {
             thread::yield_now();
         }
         assert!(steady.all_answered().unwrap_err().to_string().contains("PING"));
