@@ -97,8 +97,6 @@ jobs:
         with:
           pattern: "*-*-*"
           path: binaries
-      # The packages' version has the commit, and the checkout belongs to the runner's user.
-      - run: git config --global --add safe.directory "$PWD"
       - run: cargo xtask dist --binaries binaries --url "$MILL_RELEASE_URL"
       - uses: actions/upload-artifact@v6
         with:

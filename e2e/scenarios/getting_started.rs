@@ -22,7 +22,7 @@ pub(super) const TUTORIALS: Scenario =
 const TOKEN_PROMPT: &str = "Join token:";
 
 fn install(machine: &Machine, node: SystemdMachine, deb: &Path) -> Result<(), Failed> {
-    node.ok(&["mv", &node.bring(deb)?, "/tmp/mill_test.deb"])?;
+    node.ok(&["mv", &node.bring(deb)?, "/tmp/mill.deb"])?;
     for step in steps(include_str!("../../docs/start/install.md")) {
         let Step::Run(example) = step else {
             return Err(Failed::because("the page should have only commands"));

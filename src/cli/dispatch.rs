@@ -88,7 +88,8 @@ impl Command {
             | Self::Daemon(_)
             | Self::Plane(_)
             | Self::Halt(_)
-            | Self::Clean(_) => return None,
+            | Self::Clean(_)
+            | Self::Package(_) => return None,
         })
     }
 }
@@ -164,8 +165,11 @@ pub(super) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, command: &Comm
         Command::Unseal(args) => unseal::run(ui, &invocation.api()?, args).await,
         Command::Cert(args) => cert::run(ui, &invocation.api()?, args).await,
         // `main` runs them.
-        Command::Dev(_) | Command::Daemon(_) | Command::Plane(_) | Command::Halt(_) | Command::Clean(_) => {
-            Ok(())
-        }
+        Command::Dev(_)
+        | Command::Daemon(_)
+        | Command::Plane(_)
+        | Command::Halt(_)
+        | Command::Clean(_)
+        | Command::Package(_) => Ok(()),
     }
 }

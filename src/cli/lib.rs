@@ -116,13 +116,14 @@ use futures::future::LocalBoxFuture;
 use mill_model::DeployId;
 
 pub use backup::{BackupSettings, is_backup, write_scheduled as write_backup};
-pub use complete::answer as complete;
+pub use complete::{SupportedShell, answer as complete};
 pub use error::CliError;
 pub use exit::Exit;
 use invocation::Invocation;
 pub use machines::set_release_url;
+pub use man::pages as man_pages;
 pub use node_args::{CONFIG_FILE, NodeArgs, SOCKET};
-pub use node_commands::{CleanArgs, DaemonArgs, DevArgs, NodeCommand, PlaneArgs};
+pub use node_commands::{CleanArgs, DaemonArgs, DevArgs, NodeCommand, PackageArgs, PlaneArgs};
 pub use shell::Shell;
 pub use text_file::read_text;
 use usage_errors::{tell, with_own_exit_code};
@@ -249,6 +250,7 @@ enum Command {
     Halt(Box<DaemonArgs>),
     Doctor(doctor::DoctorArgs),
     Clean(CleanArgs),
+    Package(PackageArgs),
     Version(version::VersionArgs),
     #[command(alias = "completion")]
     Completions(complete::CompletionsArgs),
@@ -306,6 +308,7 @@ fn classify(client: Client) -> Parsed {
         Command::Dev(args) => NodeCommand::Dev(args),
         Command::Plane(args) => NodeCommand::Plane(args),
         Command::Clean(args) => NodeCommand::Clean(args),
+        Command::Package(args) => NodeCommand::Package(args),
         Command::Doctor(args) if args.is_on_node() => NodeCommand::Doctor(args),
         _ => return Parsed::Client(client),
     })

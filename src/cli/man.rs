@@ -39,7 +39,7 @@ pub(crate) fn run(args: &ManArgs) -> Result<(), CliError> {
 }
 
 /// Each page with its name, `mill-logs`.
-fn pages() -> io::Result<Vec<(String, Vec<u8>)>> {
+pub fn pages() -> io::Result<Vec<(String, Vec<u8>)>> {
     let mut program = Cli::command();
     program.build();
     let mut pages = vec![];

@@ -17,6 +17,7 @@ pub enum NodeCommand {
     Plane(PlaneArgs),
     Halt(Box<DaemonArgs>),
     Clean(CleanArgs),
+    Package(PackageArgs),
     /// `mill doctor` without a remote cluster.
     Doctor(DoctorArgs),
 }
@@ -125,6 +126,20 @@ pub struct CleanArgs {
     pub config: Option<PathBuf>,
 
     /// Print output as JSON
+    #[arg(long)]
+    pub json: bool,
+}
+
+/// Write this program as a deb or rpm package
+///
+/// The package has the binary, the systemd units, the settings, shell completions and the manual. You need it only to
+/// install a node by hand: `mill init USER@HOST` and `mill upgrade` make it themselves.
+#[derive(Debug, Args)]
+pub struct PackageArgs {
+    /// File to write; its name ends in .deb or .rpm
+    pub file: PathBuf,
+
+    /// Print the architecture and the required glibc as JSON
     #[arg(long)]
     pub json: bool,
 }

@@ -1,14 +1,16 @@
-//! Finds Mill's package for a node: in a file, in the directory of a release, or at its URL.
+//! Finds Mill's package for a node: in a file, in the directory of a release, at its URL, or in this program.
 //!
 //! # Why
 //! The client downloads the package and uploads it, because a fresh server may have neither `curl` nor a route to the release.
 
+use std::fmt;
 use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::str::FromStr;
 
+use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use tempfile::TempDir;
 use thiserror::Error;
@@ -35,11 +37,30 @@ pub struct Package {
     pub path: PathBuf,
     /// The checksum of the file, as `sha256sum` prints it.
     pub sha256: String,
-    _download: Option<TempDir>,
+    _directory: Option<TempDir>,
+}
+
+/// The output of `mill package --json`.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct OwnPackage {
+    /// As Debian names it.
+    pub architecture: String,
+    /// The oldest version with which the binary runs. `None` if it is linked statically.
+    pub glibc: Option<Glibc>,
+    pub is_development_build: bool,
+}
+
+/// A version of the C library.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Glibc {
+    major: u32,
+    minor: u32,
 }
 
 #[derive(Debug, Error)]
 pub enum PackageError {
+    #[error("`mill package` failed: {0}")]
+    Own(String),
     #[error("expected a file, a directory, or an https:// URL: the package is installed as root")]
     Scheme,
     #[error("{} can't be read", path.display())]
@@ -73,6 +94,37 @@ impl FromStr for Source {
     }
 }
 
+impl Glibc {
+    /// Reads a version such as `2.36`. A third number is ignored.
+    pub fn parse(text: &str) -> Option<Self> {
+        let mut numbers = text.split('.').map(str::parse);
+        Some(Self { major: numbers.next()?.ok()?, minor: numbers.next()?.ok()? })
+    }
+}
+
+impl fmt::Display for Glibc {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}", self.major, self.minor)
+    }
+}
+
+/// Packs this program, on Linux, in the format `deb` or `rpm`.
+pub async fn of_this_program(format: &str) -> Result<(Package, OwnPackage), PackageError> {
+    let directory = tempfile::tempdir().map_err(unreadable(&std::env::temp_dir()))?;
+    let path = directory.path().join(format!("mill.{format}"));
+    let failed = |error: io::Error| PackageError::Own(error.to_string());
+    let mut mill = Command::new(std::env::current_exe().map_err(failed)?);
+    mill.args(["package", "--json"]).arg(&path).stdin(Stdio::null()).kill_on_drop(true);
+    let output = mill.output().await.map_err(failed)?;
+    let Ok(description) = serde_json::from_slice(&output.stdout) else {
+        let answer: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+        let reason = answer.pointer("/error/because/0/reason").and_then(|reason| reason.as_str());
+        let reason = reason.map_or_else(|| output.status.to_string(), str::to_owned);
+        return Err(PackageError::Own(format!("{}: {reason}", path.display())));
+    };
+    Ok((Package { sha256: sha256(&path)?, path, _directory: Some(directory) }, description))
+}
+
 impl Source {
     /// Returns the package for an architecture such as `amd64`, in the format `deb` or `rpm`.
     pub async fn get(&self, architecture: &str, format: &str) -> Result<Package, PackageError> {
@@ -87,7 +139,7 @@ impl Source {
                 if path.extension().is_none_or(|ending| ending != format) {
                     return Err(PackageError::Format { path: path.clone(), format: format.to_owned() });
                 }
-                Ok(Package { path: path.clone(), sha256, _download: None })
+                Ok(Package { path: path.clone(), sha256, _directory: None })
             }
             Self::Url(url) => {
                 let directory = tempfile::tempdir().map_err(unreadable(&std::env::temp_dir()))?;
@@ -95,7 +147,7 @@ impl Source {
                 let expected = checksum_in(directory.path(), &name)?;
                 download(url, &name, directory.path()).await?;
                 let package = verify(directory.path(), &name, &expected)?;
-                Ok(Package { _download: Some(directory), ..package })
+                Ok(Package { _directory: Some(directory), ..package })
             }
         }
     }
@@ -116,7 +168,7 @@ fn verify(directory: &Path, name: &str, expected: &str) -> Result<Package, Packa
     if !sha256.eq_ignore_ascii_case(expected) {
         return Err(PackageError::Checksum(name.to_owned()));
     }
-    Ok(Package { path, sha256, _download: None })
+    Ok(Package { path, sha256, _directory: None })
 }
 
 fn sha256(path: &Path) -> Result<String, PackageError> {

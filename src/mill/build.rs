@@ -1,12 +1,17 @@
-//! Sets `MILL_BUILD_VERSION` to the version and the Git commit, such as `0.2.0+dd137a8`.
+//! Sets `MILL_BUILD_VERSION` to the version and the Git commit, such as `0.2.0+dd137a8`, and lists the manual for the package.
 //!
 //! # Why
 //! Only this crate knows the commit, so a new commit rebuilds no library. A source archive has only the version.
 
+use std::fs;
+use std::io;
 use std::path::Path;
 use std::process::Command;
 
-fn main() {
+/// The pages that the package has, relative to the top of the repository.
+const MANUAL: [&str; 3] = ["README.md", "CHANGELOG.md", "docs"];
+
+fn main() -> io::Result<()> {
     println!("cargo::rerun-if-changed=build.rs");
     reserve_stack();
     // A checkout changes HEAD, and a commit changes its reflog.
@@ -15,12 +20,37 @@ fn main() {
             println!("cargo::rerun-if-changed={path}");
         }
     }
-    let commit = git(&["rev-parse", "--short=7", "HEAD"]).map(|commit| format!("+{commit}"));
-    println!(
-        "cargo::rustc-env=MILL_BUILD_VERSION={}{}",
-        env!("CARGO_PKG_VERSION"),
-        commit.unwrap_or_default()
-    );
+    for (variable, suffix) in [("MILL_BUILD_VERSION", "+%h"), ("MILL_PACKAGE_VERSION", "+git%ct.%h")] {
+        let commit = git(&["log", "-1", "--no-show-signature", "--abbrev=7", &format!("--format={suffix}")]);
+        println!("cargo::rustc-env={variable}={}{}", env!("CARGO_PKG_VERSION"), commit.unwrap_or_default());
+    }
+
+    let top = std::env::current_dir()?.join("../..");
+    let mut entries = vec![];
+    for path in MANUAL {
+        println!("cargo::rerun-if-changed=../../{path}");
+        list_files(&top, path, &mut entries)?;
+    }
+    entries.sort();
+    let output = std::env::var_os("OUT_DIR").unwrap_or_default();
+    fs::write(Path::new(&output).join("manual.rs"), format!("&[{}]", entries.join(",\n")))
+}
+
+/// Adds a Rust expression with the path and the content of each file at or below `path`.
+fn list_files(top: &Path, path: &str, entries: &mut Vec<String>) -> io::Result<()> {
+    let file = top.join(path);
+    if !file.is_dir() {
+        entries.push(format!("({path:?}, include_bytes!({file:?}))"));
+        return Ok(());
+    }
+    for entry in fs::read_dir(file)? {
+        let name = entry?.file_name().to_string_lossy().into_owned();
+        // Editors keep their locks and drafts in hidden files.
+        if !name.starts_with('.') {
+            list_files(top, &format!("{path}/{name}"), entries)?;
+        }
+    }
+    Ok(())
 }
 
 /// Gives the main thread on Windows the 8 MiB that it has on Linux and macOS, instead of 1 MiB.

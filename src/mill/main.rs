@@ -15,7 +15,6 @@ mod memory;
 #[cfg(target_os = "linux")]
 mod node;
 #[cfg(target_os = "linux")]
-#[cfg(test)]
 mod package;
 #[cfg(target_os = "linux")]
 mod plane;

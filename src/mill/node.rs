@@ -5,7 +5,7 @@ use mill_drivers::store::WORKER_COMMAND;
 use mill_model::Timings;
 
 use crate::settings::{NodeConfig, PlaneConfig};
-use crate::{block_on, clean, daemon, doctor, plane};
+use crate::{block_on, clean, daemon, doctor, package, plane};
 
 pub(crate) fn run(command: &NodeCommand) -> Result<Exit, CliError> {
     match command {
@@ -19,6 +19,7 @@ pub(crate) fn run(command: &NodeCommand) -> Result<Exit, CliError> {
             }))
         }
         NodeCommand::Clean(args) => Ok(block_on(with_ui(args.json, async |ui| clean::clean(ui, args).await))),
+        NodeCommand::Package(args) => Ok(block_on(with_ui(args.json, async |ui| package::run(ui, args)))),
         NodeCommand::Doctor(args) => {
             Ok(block_on(with_ui(args.reach.json, async |ui| doctor::run(ui, args).await)))
         }

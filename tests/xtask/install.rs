@@ -18,7 +18,7 @@ const NEEDED_TO_BUILD: &[(&str, &str)] = &[
     ("/usr/include/stdlib.h", "libc6-dev"),
 ];
 
-/// The same for building for arm64, and for running the result, which writes its own manual.
+/// The same for building for arm64, and for running the result, which writes its own package.
 const NEEDED_FOR_ARM: &[(&str, &str)] = &[
     ("aarch64-linux-gnu-gcc", "gcc-aarch64-linux-gnu"),
     ("aarch64-linux-gnu-g++", "g++-aarch64-linux-gnu"),
@@ -26,12 +26,8 @@ const NEEDED_FOR_ARM: &[(&str, &str)] = &[
     ("qemu-aarch64", "qemu-user"),
 ];
 
-/// The same for packing a release.
-const NEEDED_FOR_RELEASE: &[(&str, &str)] = &[("dpkg-shlibdeps", "dpkg-dev"), ("rpmbuild", "rpm")];
-
 /// The same for the linters, and for the scenarios outside the quick set.
 const NEEDED_FOR_CI: &[(&str, &str)] = &[
-    ("dpkg-shlibdeps", "dpkg-dev"),
     ("shellcheck", "shellcheck"),
     ("python3", "python3-venv"),
     ("named", "bind9"),
@@ -58,6 +54,7 @@ const NEEDED_FOR_MACHINES: &[(&str, &str)] = &[
     ("qemu-system-x86_64", "qemu-system-x86"),
     ("/usr/lib/qemu/virtiofsd", "qemu-system-common"),
     ("depmod", "kmod"),
+    ("dpkg-scanpackages", "dpkg-dev"),
     ("mount.nfs", "nfs-common"),
     ("rpc.nfsd", "nfs-kernel-server"),
 ];
@@ -83,9 +80,6 @@ const NEEDED_FOR_PEERS: &[(&str, &str)] = &[
 /// Pinned version of cargo-deny. A newer one may add complaints that were not reviewed yet.
 const CARGO_DENY: &str = "0.20.2";
 
-/// Pinned version of cargo-deb. The content of a package depends on it.
-const CARGO_DEB: &str = "3.8.0";
-
 /// Pinned version of Schemathesis, which sends all kinds of requests to the API. A newer version sends different
 /// ones.
 const SCHEMATHESIS: &str = "4.32.5";
@@ -105,7 +99,6 @@ pub(crate) fn all(house: &Workspace) -> Result<(), CommandError> {
     packages()?;
     components()?;
     cargo_deny(house)?;
-    cargo_deb(house)?;
     schemathesis(house)
 }
 
@@ -135,11 +128,6 @@ pub(crate) fn to_build() -> Result<(), CommandError> {
 /// Installs what is missing to build the package for arm64.
 pub(crate) fn for_arm() -> Result<(), CommandError> {
     missing_of(NEEDED_FOR_ARM)
-}
-
-/// Installs what is missing to pack a release.
-pub(crate) fn for_release() -> Result<(), CommandError> {
-    missing_of(NEEDED_FOR_RELEASE)
 }
 
 /// Returns the packages that scenarios need in a release of Debian after 12, where virtiofsd has its own.
@@ -246,12 +234,6 @@ pub(crate) fn cargo_deny(house: &Workspace) -> Result<(), CommandError> {
     tool(house, "cargo-deny", CARGO_DENY)
 }
 
-/// Installs cargo-deb, which builds Debian packages.
-pub(crate) fn cargo_deb(house: &Workspace) -> Result<(), CommandError> {
-    missing_of(&[("dpkg-shlibdeps", "dpkg-dev"), ("xz", "xz-utils")])?;
-    tool(house, "cargo-deb", CARGO_DEB)
-}
-
 /// Builds a subcommand of cargo's unless it is there. It runs for seconds, so optimizing it wouldn't pay.
 fn tool(house: &Workspace, name: &str, version: &str) -> Result<(), CommandError> {
     if own(house, name).exists() || Shell::new(name).args(["--version"]).succeeds() {
@@ -329,11 +311,6 @@ pub(crate) fn actionlint(house: &Workspace) -> Result<Option<Shell>, CommandErro
 /// cargo-deny, ours or the machine's.
 pub(crate) fn deny(house: &Workspace) -> Shell {
     run_tool(house, "cargo-deny")
-}
-
-/// cargo-deb, ours or the machine's.
-pub(crate) fn deb(house: &Workspace) -> Shell {
-    run_tool(house, "cargo-deb")
 }
 
 /// Fails for everyone but root.

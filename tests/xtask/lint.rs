@@ -25,7 +25,7 @@ pub(crate) fn static_checks(house: &Workspace, tally: &mut Tally) {
 fn scripts(house: &Workspace) -> Result<Outcome, CommandError> {
     Shell::new("shellcheck")
         .within(&house.top.join("src/mill/package"))
-        .args(["install.sh", "needrestart"])
+        .args(["--shell=sh", "install.sh", "needrestart", "rpm-post", "rpm-preun", "rpm-postun"])
         .run()?;
     Shell::new("shellcheck")
         .within(&house.top.join("src/cli/machines/scripts"))

@@ -7,7 +7,7 @@
 mod names;
 
 use std::ffi::{OsStr, OsString};
-use std::io::Write as _;
+use std::io::{self, Write};
 
 use clap::{Args, Command, CommandFactory as _};
 use clap_complete::engine::{ArgValueCompleter, CompletionCandidate};
@@ -44,7 +44,7 @@ pub(crate) struct CompletionsArgs {
 
 /// Shells that are tested.
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
-enum SupportedShell {
+pub enum SupportedShell {
     Bash,
     Zsh,
     Fish,
@@ -60,14 +60,18 @@ impl SupportedShell {
             Self::Fish => &Fish,
         }
     }
+
+    pub fn write_script(self, output: &mut dyn Write) -> io::Result<()> {
+        self.shell().write_registration(ASKED_BY, PROGRAM, PROGRAM, PROGRAM, output)?;
+        if let Self::Zsh = self {
+            output.write_all(ZSH_FIRST.as_bytes())?;
+        }
+        Ok(())
+    }
 }
 
 pub(crate) fn run(ui: &mut Ui<'_>, args: &CompletionsArgs) -> Result<(), CliError> {
-    args.shell.shell().write_registration(ASKED_BY, PROGRAM, PROGRAM, PROGRAM, &mut *ui.data)?;
-    if let SupportedShell::Zsh = args.shell {
-        ui.data.write_all(ZSH_FIRST.as_bytes())?;
-    }
-    Ok(())
+    Ok(args.shell.write_script(&mut *ui.data)?)
 }
 
 /// Answers a shell that asks for completions. Returns `None` if no shell asks.
@@ -86,7 +90,7 @@ pub fn answer(args: impl IntoIterator<Item = OsString>) -> Option<Exit> {
     let mut text = vec![];
     let here = std::env::current_dir().ok();
     let completed = wanted.shell().write_complete(&mut command, words, here.as_deref(), &mut text);
-    match completed.and_then(|()| std::io::stdout().write_all(&text)) {
+    match completed.and_then(|()| io::stdout().write_all(&text)) {
         Ok(()) => Some(Exit::Ok),
         Err(_) => Some(Exit::Failed),
     }

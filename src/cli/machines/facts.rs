@@ -1,5 +1,7 @@
 //! Reads the facts about a machine, and judges whether it can be a node.
 
+use mill_local::package::Glibc;
+
 use super::firewall::Firewall;
 
 pub(super) const SCRIPT: &str = include_str!("scripts/facts.sh");
@@ -20,6 +22,10 @@ impl Facts {
     /// Differs for each machine and each boot. Clones of one image may share their host name and machine id.
     pub(super) fn boot_id(&self) -> &str {
         self.value("boot")
+    }
+
+    pub(super) fn glibc(&self) -> Option<Glibc> {
+        Glibc::parse(self.value("libc").strip_prefix("glibc ")?)
     }
 
     pub(super) fn has_package(&self) -> bool {

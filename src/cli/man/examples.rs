@@ -11,7 +11,7 @@ pub(super) fn of(path: &[&str]) -> &'static [Example] {
     all.find(|(command, _)| *command == path).map_or(&[], |(_, examples)| examples)
 }
 
-const EXAMPLES: [(&str, &[Example]); 141] = [
+const EXAMPLES: [(&str, &[Example]); 142] = [
     (
         "",
         &[
@@ -448,6 +448,7 @@ const EXAMPLES: [(&str, &[Example]); 141] = [
     ("plane", &[("mill plane", "Run the data plane, as mill-plane.service does.")]),
     ("doctor", &[("mill doctor", "Check this machine for problems.")]),
     ("clean", &[("mill clean --data", "Remove Mill's containers and data after stopping the node.")]),
+    ("package", &[("mill package mill.deb", "Write a package for `apt-get install ./mill.deb`.")]),
     ("version", &[("mill version", "Show the versions of the client and the server.")]),
     (
         "completions",

@@ -3,7 +3,6 @@
 //! # Why
 //! File names have no version: the download location has it. So scripts can name a file without knowing the version.
 
-mod rpm;
 mod script;
 
 use std::fs;
@@ -43,7 +42,6 @@ struct Build {
 pub(crate) fn run(house: &Workspace, words: &[&str]) -> Result<(), CommandError> {
     let options = parse(words)?;
     script::check_url(options.url)?;
-    install::for_release()?;
     let builds = match options.binaries {
         Some(directory) => find_builds(directory)?,
         None => vec![build_here(house, options.url)?],
@@ -61,10 +59,11 @@ pub(crate) fn run(house: &Workspace, words: &[&str]) -> Result<(), CommandError>
         say(&format!("packing {}", build.platform));
         let scratch = work.join(build.target);
         let file = |ending: &str| files.join(format!("mill-{}.{ending}", build.platform));
-        archive(house, build, &scratch.join("archive"), &file("tar.gz"))?;
+        archive(house, build, &scratch, &file("tar.gz"))?;
         if build.target.contains("linux") {
-            deb::of_binary(house, &scratch.join("archive/mill"), build.target, &scratch, &file("deb"))?;
-            rpm::of_deb(house, &file("deb"), build.target, &scratch, &file("rpm"))?;
+            for format in ["deb", "rpm"] {
+                deb::pack(&scratch.join("mill"), build.target, &file(format))?;
+            }
         }
     }
     script::write_with_checksums(&files, options.url)?;

@@ -5,6 +5,7 @@ has() {
 
 echo "system=$(uname -s)"
 echo "architecture=$(uname -m)"
+echo "libc=$(getconf GNU_LIBC_VERSION 2>/dev/null)"
 echo "boot=$(cat /proc/sys/kernel/random/boot_id)"
 [ ! -d /run/systemd/system ] || echo "systemd=yes"
 [ ! -S /run/mill/mill.sock ] || echo "daemon=yes"
