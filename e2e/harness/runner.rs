@@ -369,7 +369,7 @@ pub fn play(args: &[String]) -> Result<(), Failed> {
         ScenarioSetup::Servers(play) => {
             play(&machine, Servers::start(&machine, Path::new(base), 3)?, Path::new(deb))
         }
-        ScenarioSetup::Stock(play) => play(StockServers::start(&machine, Path::new(base))?, Path::new(deb)),
+        ScenarioSetup::Stock(play) => play(StockServers::start(&machine, Path::new(base))?),
         ScenarioSetup::Booted(play) => {
             play(&machine, SystemdMachine::start(Path::new(folder), Path::new(base))?, Path::new(deb))
         }

@@ -114,8 +114,8 @@ pub enum ScenarioSetup {
     Booted(fn(&Machine, SystemdMachine, &Path) -> Result<(), Failed>),
     /// Three machines under systemd that have sshd and no Mill, and Mill's package.
     Servers(fn(&Machine, Servers, &Path) -> Result<(), Failed>),
-    /// Virtual machines with Debian 12 and 13 that have sshd and no Mill, and Mill's package.
-    Stock(fn(StockServers, &Path) -> Result<(), Failed>),
+    /// Virtual machines with Debian 12 and 13 that have sshd and no Mill.
+    Stock(fn(StockServers) -> Result<(), Failed>),
 }
 
 /// The scenarios of `cargo prove`. They use only the images of `e2e/apps` and the packages of the unit tests.
@@ -249,7 +249,7 @@ pub const FURTHER: &[Scenario] = &[
 
 /// Paths of the product, each with the scenarios that test it.
 pub const AREAS: &[(&[&str], &[Scenario])] = &[
-    (&["src/cli/machines/"], &[over_ssh::OVER_SSH, behind_nat::BEHIND_NAT]),
+    (&["src/cli/machines/", "src/local/package.rs"], &[over_ssh::OVER_SSH, behind_nat::BEHIND_NAT]),
     (&["actors/keys/", "actors/monitor/expiry.rs", "src/api/client/"], &[ca_ends::CA_ENDS]),
     (
         &["src/cli/project/", "src/compose/", "src/fsm/storage.rs"],

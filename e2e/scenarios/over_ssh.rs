@@ -44,7 +44,7 @@ const REBOOTS_WITHIN: Duration = Duration::from_secs(300);
 const INSTALLS_WITHIN: Duration = Duration::from_secs(300);
 
 fn over_ssh(machine: &Machine, mut servers: Servers, deb: &Path) -> Result<(), Failed> {
-    set_up(&servers, text(deb)?)?;
+    set_up(&servers)?;
     let acme = AcmeServer::start(&machine.folder, BRIDGE.into(), address(1).into())?;
     servers.laptop.ok(&["cert", "issuer", &acme.directory, "--ca", text(&acme.ca)?])?;
     serve_site(&servers, &acme.root)?;
@@ -76,11 +76,12 @@ fn text(path: &Path) -> Result<&str, Failed> {
     path.to_str().or_fail("a path that is text")
 }
 
-fn set_up(servers: &Servers, deb: &str) -> Result<(), Failed> {
+/// The client installs its own binary.
+fn set_up(servers: &Servers) -> Result<(), Failed> {
     let laptop = &servers.laptop;
     let firewalled = &servers.all[1];
     firewalled.ok(&["sh", "-c", "ufw allow 22/tcp && ufw --force enable"])?;
-    let init = [&["init", "--from", deb], &LOGINS[..]].concat();
+    let init = [&["init"], &LOGINS[..]].concat();
     for (more, code, message) in [
         ("root@10.77.0.1:23", 3, "Connection refused"),
         ("ops@10.77.0.1", 2, "are the same machine"),
@@ -235,7 +236,18 @@ fn upgrade(laptop: &Mill, deb: &Path, folder: &Path) -> Result<(), Failed> {
         &nodes,
     )?;
     let again = laptop.json(&[&command[..], &[NODES[0]]].concat())?;
-    expect(steps[0]["installed"] == true && again[0]["installed"] == false, "a node is upgraded once", again)
+    expect(
+        steps[0]["installed"] == true && again[0]["installed"] == false,
+        "a node is upgraded once",
+        again,
+    )?;
+
+    let older = laptop.run(&["upgrade", "--yes"])?;
+    expect(
+        older.code == 1 && older.err.contains("which is newer"),
+        "an older client downgrades no node",
+        older,
+    )
 }
 
 /// Builds a package whose binary can't start.

@@ -1,13 +1,13 @@
-//! A laptop installs the package on stock Debian 12 and 13, deploys and backs up. The data survives a reboot and a power cut.
+//! A laptop installs its own binary on stock Debian 12 and 13, deploys, builds and backs up. The data survives a reboot and a power cut.
 
-use std::path::Path;
+use std::fs;
 
 use super::compose::write;
 use super::{Scenario, ScenarioSetup};
 use crate::harness::failed::expect;
 use crate::harness::servers::address;
 use crate::harness::stock::{StockServers, until_output};
-use crate::harness::{Context as _, Failed, http};
+use crate::harness::{Context as _, Failed, http, images};
 
 /// Scenarios that run only by name, because they emulate whole machines.
 pub const ON_STOCK_SERVERS: &[Scenario] =
@@ -21,10 +21,11 @@ const HOLD_APT_LOCK: &str = r#"systemd-run apt-get update -o APT::Update::Pre-In
     until grep -qs "Could not get lock" /var/tmp/mill.*/errors; do sleep 1; done; exit 1'
 until test -e /run/locked; do sleep 1; done"#;
 
-fn stock_debian(mut servers: StockServers, deb: &Path) -> Result<(), Failed> {
-    install(&servers, deb).or_fail("the installation")?;
+fn stock_debian(mut servers: StockServers) -> Result<(), Failed> {
+    install(&servers).or_fail("the installation")?;
     deploy(&servers).or_fail("the deploy")?;
     kernels_do_their_part(&servers)?;
+    build(&servers).or_fail("the build on a node")?;
     paths_work(&servers)?;
     servers.all[1].run("firewall-cmd --reload")?;
     paths_work(&servers).or_fail("after a reload of firewalld")?;
@@ -49,16 +50,44 @@ fn stock_debian(mut servers: StockServers, deb: &Path) -> Result<(), Failed> {
     paths_work(&servers).or_fail("after the power cut")?;
 
     servers.laptop.ok(&["volume", "restore", "shop/data", "--yes"])?;
-    has_note(&servers, "saved")
+    has_note(&servers, "saved")?;
+    missing_parser_is_reported(&servers)
 }
 
-fn install(servers: &StockServers, deb: &Path) -> Result<(), Failed> {
+fn install(servers: &StockServers) -> Result<(), Failed> {
     servers.all[0].run(HOLD_APT_LOCK)?;
-    let deb = deb.to_str().or_fail("a path that is text")?;
+    servers.laptop.ok(&["init", &servers.all[0].login, &servers.all[1].login, "--yes"])?;
+    // The BusyBox that came with the kernel is still there.
     servers
-        .laptop
-        .ok(&["init", &servers.all[0].login, &servers.all[1].login, "--from", deb, "--yes"])
-        .map(drop)
+        .all
+        .iter()
+        .try_for_each(|server| server.run("dpkg-query --status busybox | grep 'ok installed'").map(drop))
+}
+
+/// Builds and runs an image on Debian 13, whose AppArmor mediates the builder's user namespace.
+fn build(servers: &StockServers) -> Result<(), Failed> {
+    let (laptop, registry) =
+        (servers.laptop.clone().with_env("MILL_BUILDER", "node"), servers.registry.address());
+    images::push_builder(registry)?;
+    laptop.ok(&["node", "label", "trixie", "builder=yes"])?;
+    laptop.ok(&["settings", &format!("builder={registry}/buildah:1")])?;
+    let (directory, compose) = (laptop.home().join("site"), "site/compose.yaml");
+    fs::create_dir(&directory).or_fail("the project's directory")?;
+    write(&directory.join("Dockerfile"), format!("FROM {registry}/busybox:debian\nRUN uname -r >/kernel\n"))?;
+    write(
+        &laptop.home().join(compose),
+        "services: {built: {build: ., command: sleep 1d, stop_signal: SIGKILL, x-mill: {node: trixie}}}",
+    )?;
+    laptop.ok(&["up", "--yes", "-f", compose])?;
+
+    let (built_on, kernel) = (shell(servers, "site/built", "cat /kernel")?, servers.all[1].run("uname -r")?);
+    expect(built_on.trim() == kernel.trim(), "the image was built on Debian 13", [built_on, kernel])
+}
+
+fn missing_parser_is_reported(servers: &StockServers) -> Result<(), Failed> {
+    let server = &servers.all[0];
+    server.run("mv /sbin/apparmor_parser /root; systemctl restart mill")?;
+    until_output("can't load its AppArmor profile", || server.run("mill status || :"))
 }
 
 fn deploy(servers: &StockServers) -> Result<(), Failed> {
@@ -92,6 +121,10 @@ fn kernels_do_their_part(servers: &StockServers) -> Result<(), Failed> {
             "the container is confined, and sees a later mount",
             &seen,
         )?;
+
+        // The tool from the node's BusyBox, a signal and ptrace all work under the profile.
+        let script = "sleep 60 & readlink /proc/$!/exe && kill $! && ls /dev/mill/tools-*/busybox";
+        servers.laptop.ok(&["debug", service, "--", "sh", "-c", script])?;
 
         let read = |groups: &str| {
             Ok::<u64, Failed>(

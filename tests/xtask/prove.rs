@@ -153,7 +153,8 @@ pub(crate) fn scenarios(house: &Workspace, names: &[&str]) -> Result<ExitCode, C
     install::packages()?;
     house.build_for_scenarios()?;
     // An emulated CPU is too slow for the partly optimized build.
-    let profile = if names.contains(&"--vm") {
+    let is_emulated = names.iter().any(|name| ["--vm", "stock_debian"].contains(name));
+    let profile = if is_emulated {
         house.release_build().run()?;
         Profile::Release
     } else {
@@ -164,7 +165,7 @@ pub(crate) fn scenarios(house: &Workspace, names: &[&str]) -> Result<ExitCode, C
         previous_version::build(house, &RELEASES)?;
     }
     deb::of_scenarios(house, profile)?;
-    if names.iter().any(|name| ["--vm", "stock_debian"].contains(name)) && suite.is_none() {
+    if is_emulated && suite.is_none() {
         install::for_machines()?;
     }
     let program = match suite {

@@ -19,7 +19,7 @@ use super::{Context as _, Failed, Machine, PollResult};
 const RELEASES: [(&str, &str); 2] = [("bookworm", "iptables"), ("trixie", "firewalld")];
 
 /// It changes with `image.sh`, so that earlier images aren't used.
-const VERSION: u32 = 1;
+const VERSION: u32 = 2;
 
 /// An emulated CPU is about ten times slower.
 const WITHIN: Duration = Duration::from_secs(600);

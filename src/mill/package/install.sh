@@ -105,7 +105,11 @@ install_node() {
         patient_apt install -y -q -o Dpkg::Options::=--force-confold "$work/$name.deb" "$@"
     elif has dnf; then
         download "$name.rpm"
-        dnf install -y "$work/$name.rpm" nftables </dev/null
+        dnf install -y "$work/$name.rpm" nftables </dev/null || {
+            dnf --quiet list containerd containerd.io </dev/null >/dev/null 2>&1 || fail "dnf finds no containerd" \
+                "on RHEL, Rocky or AlmaLinux, run \`dnf config-manager --add-repo https://download.docker.com/linux/rhel/docker-ce.repo\`"
+            exit 1
+        }
     else
         fail "neither apt-get nor dnf is installed" "leave out --node, and run \`mill daemon\` from your init system"
     fi

@@ -7,19 +7,27 @@ fail() {
     exit 1
 }
 
+is_installed() {
+    dpkg-query --status "$1" 2>/dev/null | grep -q '^Status: .* ok installed$'
+}
+
 install_deb() {
     [ "$(dpkg-deb --field "$package" Package)" = mill ] || fail "the file isn't Mill's package"
     wanted=$(dpkg --print-architecture)
     [ "$(dpkg-deb --field "$package" Architecture)" = "$wanted" ] || fail "the package isn't for $wanted"
     dpkg-deb --fsys-tarfile "$package" | tar -x -C "$work" ./usr/bin/mill || fail "the package is damaged"
     export DEBIAN_FRONTEND=noninteractive
-    if dpkg-query --status mill 2>/dev/null | grep -q '^Status: .* ok installed$'; then
+    # A binary that can't start would take the data plane down. The code 126 means that /var/tmp forbids programs.
+    "$work/usr/bin/mill" --version || [ $? = 126 ] || fail "the package's binary doesn't run here; nothing was installed"
+    if is_installed mill; then
         if cmp -s "$work/usr/bin/mill" /usr/bin/mill; then
             echo unchanged >"$work/result"
             return
         fi
-        # A binary that can't start would take the data plane down. The code 126 means that /var/tmp forbids programs.
-        "$work/usr/bin/mill" --version || [ $? = 126 ] || fail "the package's binary doesn't run here; nothing was installed"
+        old=$(dpkg-query --show --showformat '${Version}' mill)
+        new=$(dpkg-deb --field "$package" Version)
+        dpkg --compare-versions "$new" ge "$old" ||
+            fail "the machine has Mill $old, which is newer than $new; use a newer client or package"
         # An upgrade rarely needs the mirror.
         ! apt_install || return 0
     fi
@@ -28,7 +36,19 @@ install_deb() {
     # A new machine has no package lists. If one source fails, the others may have the dependencies.
     patient_apt update -q || true
     # The package only recommends nftables, and many server images leave out recommended packages.
-    if command -v nft >/dev/null; then apt_install; else apt_install nftables; fi
+    command -v nft >/dev/null || set -- nftables
+    ! apt_install "$@" || return 0
+    apt-cache show containerd containerd.io 2>/dev/null | grep -q . ||
+        fail "apt finds no containerd: check the mirror, or add Docker's repository, https://docs.docker.com/engine/install/"
+    return 1
+}
+
+# `mill debug` and `mill compose top` need a static BusyBox. Its package would replace the one that the initramfs is made with,
+# so Mill gets its own copy. Those commands name the remedy if this fails.
+copy_busybox() {
+    ! is_installed busybox-static && [ ! -e /usr/lib/mill/busybox ] || return 0
+    cd "$work" && timeout 60 apt-get download -q busybox-static && dpkg-deb --extract busybox-static_*.deb busybox &&
+        install -D "$(find busybox -type f -path '*bin/busybox')" /usr/lib/mill/busybox
 }
 
 # Runs apt-get, and repeats it while another program has one of its locks, as cloud-init does on a new machine.
@@ -51,7 +71,11 @@ apt_install() {
 install_rpm() {
     [ "$(rpm --query --package --queryformat '%{NAME}' "$package")" = mill ] || fail "the file isn't Mill's package"
     if ! rpm --quiet --query mill; then
-        dnf install -y "$package" nftables
+        ! dnf install -y "$package" nftables || return 0
+        dnf --quiet list containerd containerd.io >/dev/null 2>&1 ||
+            fail "dnf finds no containerd; on RHEL, Rocky or AlmaLinux, add Docker's repository:
+dnf config-manager --add-repo https://download.docker.com/linux/rhel/docker-ce.repo"
+        return 1
     elif rpm --verify --package --nodeps --noconfig --nomtime "$package"; then
         echo unchanged >"$work/result"
     else
@@ -79,6 +103,7 @@ if ! ("install_$1") </dev/null >"$work/log" 2>&1 9>&-; then
     cat "$work/log" >&2
     exit 1
 fi
+[ "$1" != deb ] || (copy_busybox) </dev/null >/dev/null 2>&1 9>&- || true
 
 for unit in mill-plane.service mill.service; do
     systemctl --quiet is-active "$unit" || fail "the package is installed, but $unit isn't running"

@@ -13,12 +13,12 @@ use mill_model::ports::Protocol;
 use mill_model::{Bytes, Failure};
 use prost::Message as _;
 
+use super::binds;
 use super::init_handoff::InitHandoff;
 use super::{
     LEASE_PREFIX, MAPPING_LABEL, NETWORK_NAMESPACE, RuntimeState, SHIM, STOP_LABEL, file_images, host, layer,
     names, string_map, text, told,
 };
-use super::binds;
 use crate::cdi::{Edits, Registry};
 use crate::cgroups::OomScale;
 use crate::containerd::{RuntimeError, SNAPSHOTTER};

@@ -17,13 +17,15 @@ use rustix::fs::{AtFlags, Mode, OFlags, fchmod, mkdirat, openat, symlinkat, unli
 
 use crate::containers::ContainerError;
 
-/// Places of busybox on a node. The first is for a build beside a distribution's dynamically linked one.
-const PLACES: [&str; 5] = [
+/// Places of busybox on a node. The first is for a build beside a distribution's dynamically linked one, and the last
+/// for the copy that an installation over SSH makes.
+const PLACES: [&str; 6] = [
     "/usr/local/bin/busybox",
     "/usr/bin/busybox",
     "/bin/busybox",
     "/usr/sbin/busybox",
     "/bin/busybox.static",
+    "/usr/lib/mill/busybox",
 ];
 const PROGRAM: &str = "busybox";
 /// The directory in the container that has Mill's first process.
