@@ -53,7 +53,7 @@ fn over_ssh(machine: &Machine, mut servers: Servers, deb: &Path) -> Result<(), F
     let rebooting: [Arc<AtomicBool>; 3] = Default::default();
     let visitors: Vec<SteadyClient> =
         (0..).zip(&rebooting).map(|(index, flag)| visitor(index, Arc::clone(flag))).collect();
-    upgrade(&servers.laptop, deb, &machine.folder)?;
+    upgrade(&servers, deb, &machine.folder)?;
     visitors.iter().try_for_each(SteadyClient::all_answered)?;
     cancel_reboot(&servers)?;
     reboot(&mut servers, &rebooting)?;
@@ -213,13 +213,30 @@ fn visitor(index: u8, is_rebooting: Arc<AtomicBool>) -> SteadyClient {
     })
 }
 
-fn upgrade(laptop: &Mill, deb: &Path, folder: &Path) -> Result<(), Failed> {
+fn upgrade(servers: &Servers, deb: &Path, folder: &Path) -> Result<(), Failed> {
+    let laptop = &servers.laptop;
     let broken = laptop.run(&["upgrade", "--yes", "--from", text(&broken_package(deb, folder)?)?])?;
     let stops = broken.err.matches(": installing").count() == 1 && broken.err.contains("missing library");
     expect(broken.code == 1 && stops, "the upgrade stops at the first node, with its reason", broken)?;
 
     let (newer, status) = (newer(deb, folder)?, laptop.json(&["status"])?);
     let command = ["upgrade", "--yes", "--from", text(&newer)?];
+    servers.all[0].ok(&["sed", "-i", "1i alow-mounts", "/etc/mill/node.kdl"])?;
+    let typo = laptop.run(&[&command[..], &[NODES[0]]].concat())?;
+    expect(
+        typo.code == 1 && typo.err.contains("node.kdl; nothing was installed"),
+        "a typo stops the upgrade",
+        typo,
+    )?;
+    servers.all[0].ok(&["sed", "-i", "1d", "/etc/mill/node.kdl"])?;
+
+    // One node's installation was interrupted, and another node forbids packages to restart services.
+    servers.all[1].ok(&["dpkg", "--unpack", &servers.all[1].bring(&newer)?])?;
+    servers.all[2].ok(&[
+        "sh",
+        "-c",
+        "printf '#!/bin/sh\\nexit 101' | install /dev/stdin /usr/sbin/policy-rc.d",
+    ])?;
     let steps = laptop.json(&command)?;
     expect(
         steps.pointer("/2/node") == status.pointer("/leader"),

@@ -32,6 +32,11 @@ impl Facts {
         !self.value("package").is_empty()
     }
 
+    /// True while dpkg installs the package, and after it was interrupted.
+    pub(super) fn has_unfinished_package(&self) -> bool {
+        !self.value("unfinished").is_empty()
+    }
+
     /// A daemon may also run without the package.
     pub(super) fn has_mill(&self) -> bool {
         self.has_package() || !self.value("daemon").is_empty()

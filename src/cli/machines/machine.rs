@@ -196,6 +196,9 @@ fn ssh_failed(name: &Destination, error: &SshError) -> CliError {
     let failed = |exit| CliError::new(exit, format!("{name}: {error}"));
     match error {
         SshError::Program(source) => failed(Exit::Failed).source(source).hint("install OpenSSH's client"),
+        SshError::TemporaryFile(source) => {
+            failed(Exit::Failed).source(source).hint("set TMPDIR to a writable directory")
+        }
         SshError::Login { output } => with_output(failed(Exit::Unreachable), "ssh said", output)
             .hint("check that `ssh` can log in there and knows the host key, then run the command again"),
         SshError::NotStarted { output } => with_output(failed(Exit::Refused), "the machine said", output)

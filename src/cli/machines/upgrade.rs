@@ -8,6 +8,7 @@ use mill_api::status::Status;
 use mill_model::NodeName;
 use serde::Serialize;
 
+use super::facts::Facts;
 use super::install::{PackageArgs, Packages};
 use super::machine::Machine;
 use super::selection::{self, SshArgs, Target};
@@ -64,7 +65,8 @@ pub(crate) async fn run(
     let (api, status) = selection::connect_to_cluster(invocation).await?;
     let mut targets =
         selection::log_in(ui, invocation, &args.ssh, &selection::select(&status, &args.nodes)?).await?;
-    if let Some(target) = targets.iter().find(|target| !target.machine.facts.has_package()) {
+    let is_packaged = |facts: &Facts| facts.has_package() || facts.has_unfinished_package();
+    if let Some(target) = targets.iter().find(|target| !is_packaged(&target.machine.facts)) {
         return Err(CliError::new(
             Exit::Refused,
             format!("{} doesn't run Mill from its package", target.node.name),

@@ -77,6 +77,8 @@ pub struct Output {
 pub enum SshError {
     #[error("`ssh` can't be run")]
     Program(#[source] io::Error),
+    #[error("no file can be created in {}", std::env::temp_dir().display())]
+    TemporaryFile(#[source] io::Error),
     #[error("the login failed")]
     Login { output: String },
     /// The account or sudo doesn't allow it.
@@ -149,8 +151,10 @@ impl Session {
         if let Elevation::SudoWithPassword(password) = &self.elevation {
             head = SecretBox::new([password.expose().as_slice(), b"\n"].concat());
         }
-        let (code, stdout, stderr) =
-            exchange(command, [head.expose(), script.as_bytes()], input).await.map_err(SshError::Program)?;
+        let errors = tempfile::tempfile().map_err(SshError::TemporaryFile)?;
+        let (code, stdout, stderr) = exchange(command, errors, [head.expose(), script.as_bytes()], input)
+            .await
+            .map_err(SshError::Program)?;
         classify(code, &stdout, stderr)
     }
 
@@ -214,13 +218,14 @@ fn remote_command(elevation: &Elevation, script_bytes: usize) -> String {
 }
 
 /// Runs a command to its end. Returns its exit code, stdout and stderr.
+///
+/// stderr goes to the file `errors`. A jump host's `ssh` outlives the command and keeps it open, so a pipe would have no end.
 async fn exchange(
     command: Command,
+    mut errors: File,
     head: [&[u8]; 2],
     input: Input<'_>,
 ) -> io::Result<(Option<i32>, String, String)> {
-    // A jump host's `ssh` outlives the command and keeps stderr open, so a pipe would have no end.
-    let mut errors = tempfile::tempfile()?;
     let file = match input {
         Input::File(path) => Some(tokio::fs::File::from_std(File::open(path)?)),
         Input::Nothing | Input::Text(_) => None,
@@ -274,7 +279,8 @@ mod tests {
         let mut command = Command::new("sh");
         command.arg("-c").arg(format!("printf Welcome; {}", remote_command(&Elevation::None, script.len())));
         let sent = &script.as_bytes()[..script.len() - bytes_lost];
-        let (code, stdout, stderr) = exchange(command, [b"", sent], input).await.unwrap();
+        let (code, stdout, stderr) =
+            exchange(command, tempfile::tempfile().unwrap(), [b"", sent], input).await.unwrap();
         classify(code, &stdout, stderr)
     }
 

@@ -14,7 +14,11 @@ echo "boot=$(cat /proc/sys/kernel/random/boot_id)"
 
 if has apt-get; then
     echo "format=deb"
-    ! dpkg-query --status mill 2>/dev/null | grep -q '^Status: .* ok installed$' || echo "package=yes"
+    case $(dpkg-query --show --showformat '${db:Status-Status}' mill 2>/dev/null) in
+    installed) echo "package=yes" ;;
+    '' | not-installed | config-files) ;;
+    *) echo "unfinished=yes" ;;
+    esac
 elif has dnf; then
     echo "format=rpm"
     ! rpm --quiet --query mill || echo "package=yes"

@@ -11,14 +11,21 @@ is_installed() {
     dpkg-query --status "$1" 2>/dev/null | grep -q '^Status: .* ok installed$'
 }
 
+# A binary that can't start, or that refuses the machine's settings, would take the data plane down.
+try_binary() {
+    # The code 126 means that /var/tmp forbids programs.
+    "$work/usr/bin/mill" --version || [ $? = 126 ] || fail "the package's binary doesn't run here; nothing was installed"
+    ! MILL_SOCKET=$work/no-daemon "$work/usr/bin/mill" doctor 2>/dev/null | grep -iE '^fail +settings ' ||
+        fail "Mill wouldn't start with /etc/mill/node.kdl; nothing was installed"
+}
+
 install_deb() {
     [ "$(dpkg-deb --field "$package" Package)" = mill ] || fail "the file isn't Mill's package"
     wanted=$(dpkg --print-architecture)
     [ "$(dpkg-deb --field "$package" Architecture)" = "$wanted" ] || fail "the package isn't for $wanted"
     dpkg-deb --fsys-tarfile "$package" | tar -x -C "$work" ./usr/bin/mill || fail "the package is damaged"
     export DEBIAN_FRONTEND=noninteractive
-    # A binary that can't start would take the data plane down. The code 126 means that /var/tmp forbids programs.
-    "$work/usr/bin/mill" --version || [ $? = 126 ] || fail "the package's binary doesn't run here; nothing was installed"
+    try_binary
     if is_installed mill; then
         if cmp -s "$work/usr/bin/mill" /usr/bin/mill; then
             echo unchanged >"$work/result"
@@ -68,8 +75,13 @@ apt_install() {
     patient_apt install -y -q --reinstall --no-remove -o Dpkg::Options::=--force-confold "$package" "$@"
 }
 
+runs_installed_binary() {
+    cmp -s "/proc/$(systemctl show --value --property MainPID "$1")/exe" /usr/bin/mill
+}
+
 install_rpm() {
     [ "$(rpm --query --package --queryformat '%{NAME}' "$package")" = mill ] || fail "the file isn't Mill's package"
+    ! rpm2archive - <"$package" | tar -xz -C "$work" ./usr/bin/mill || try_binary
     if ! rpm --quiet --query mill; then
         ! dnf install -y "$package" nftables || return 0
         dnf --quiet list containerd containerd.io >/dev/null 2>&1 ||
@@ -90,7 +102,7 @@ trap 'rm -rf "$work"' EXIT
 umask 022
 chmod 755 "$work"
 package=$work/mill.$1
-cat >"$package"
+cat >"$package" || fail "the package doesn't fit in /var/tmp"
 [ "$(sha256sum <"$package")" = "$2  -" ] || fail "the upload is incomplete"
 
 # The installation of an interrupted command may still be running.
@@ -106,6 +118,11 @@ fi
 [ "$1" != deb ] || (copy_busybox) </dev/null >/dev/null 2>&1 9>&- || true
 
 for unit in mill-plane.service mill.service; do
+    # The package's scripts may have been interrupted, or a policy-rc.d may have kept them from starting the unit.
+    if ! runs_installed_binary "$unit"; then
+        echo installed >"$work/result"
+        systemctl reload-or-restart "$unit" >&2 || systemctl restart "$unit" >&2 || true
+    fi
     systemctl --quiet is-active "$unit" || fail "the package is installed, but $unit isn't running"
 done
 cat "$work/result"
