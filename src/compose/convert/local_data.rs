@@ -33,7 +33,7 @@ pub struct Seed {
 /// A volume that stands in for a path of the client.
 pub(super) struct LocalVolume<'p> {
     pub(super) name: VolumeName,
-    root: &'p Path,
+    pub(super) root: &'p Path,
     /// True if `root` is a file, which the volume holds under its own name.
     pub(super) is_file: bool,
 }

@@ -101,6 +101,7 @@ impl<'a> Converter<'a> {
             let kind = match line.as_ref().map(|line| line.name.as_str()) {
                 Some("file") => Some(MountKind::Content),
                 Some("mount") => Some(MountKind::Host),
+                Some("volume") => Some(MountKind::Data),
                 _ => None,
             };
             workload.lines.extend(line);

@@ -276,3 +276,20 @@ fn host_path_shows_the_volume_of_a_directory_below_it() {
         assert!(volumes.any(|line| line.contains("-conf-new") && line.contains("/x/new")), "{source}");
     }
 }
+
+#[test]
+fn directory_above_a_deployed_volume_gets_that_volume_below_it() {
+    let db = "db: {image: db, volumes: ['./data/db:/db']}";
+    let convert = |services: &str, state: &serde_json::Value| {
+        let project = Project::new(&format!("services: {{{services}}}")).file("data/db/rows", "laptop");
+        project.file("data/notes", "text").deployed(state).convert(false).unwrap()
+    };
+    let volume = convert(db, &json!({})).seeds.remove(0).volume;
+
+    let backup = "backup: {image: backup, volumes: ['./data:/all']}";
+    for services in [format!("{db}, {backup}"), backup.to_owned()] {
+        let source = convert(&services, &json!({"volumes": [volume]})).source;
+        assert!(source.contains(&format!("volume \"{volume}\" path=\"/all/db\"")), "{source}");
+    }
+    assert!(!convert(&format!("{db}, {backup}"), &json!({})).source.contains("/all/db"));
+}

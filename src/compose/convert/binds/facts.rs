@@ -94,7 +94,7 @@ impl<'a> Converter<'a> {
         DeployedFacts { is_content, is_host_path, has_volume }
     }
 
-    fn scan(&mut self, path: &Path) -> Rc<[ScannedFile]> {
+    pub(super) fn scan(&mut self, path: &Path) -> Rc<[ScannedFile]> {
         let scan = || self.options.files.scan(path, &self.model.directory).into();
         Rc::clone(self.scans.entry(path.to_owned()).or_insert_with(scan))
     }

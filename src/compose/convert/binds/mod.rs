@@ -132,7 +132,12 @@ impl Converter<'_> {
     ) {
         let is_image = kind == MountKind::Content && !self.travelling.contains_key(parent.target);
         let is_read_only = parent.is_read_only || kind == MountKind::Content;
-        for source in self.usage.written_below(Path::new(parent.source)) {
+        let below = if kind == MountKind::Data {
+            self.separate_data_below(parent.source)
+        } else {
+            self.usage.written_below(Path::new(parent.source)).into_iter().map(str::to_owned).collect()
+        };
+        for source in below.iter().map(String::as_str) {
             if kind == MountKind::Host && !self.has_left_node(source) {
                 continue;
             }
@@ -160,6 +165,26 @@ impl Converter<'_> {
                 workload.lines.extend(line);
             }
         }
+    }
+
+    /// Lists the directories below a volume's source whose data is in the cluster apart from that volume, because they were
+    /// deployed first. The volume has only this machine's version of them.
+    fn separate_data_below(&mut self, parent: &str) -> BTreeSet<String> {
+        let files = self.scan(Path::new(parent));
+        let local = files.iter().flat_map(|file| file.path.ancestors().skip(1));
+        let mounted = self.usage.written_directories.iter().map(Path::new);
+        let candidates: BTreeSet<&Path> = local
+            .chain(mounted)
+            .filter(|path| path.starts_with(parent) && *path != Path::new(parent))
+            .collect();
+
+        let has_own_data = |source: &String| {
+            let has_volume =
+                self.existing_local_volume(source).is_some_and(|it| it.root == Path::new(source));
+            let is_on_node = self.usage.written_on_node.contains_key(Path::new(source));
+            has_volume || is_on_node && self.usage.declared(source) != Some(MountKind::Data)
+        };
+        candidates.into_iter().map(paths::to_text).filter(has_own_data).collect()
     }
 
     /// Returns true if a directory's data is in a volume, although a directory above it may be a host path.
