@@ -1,5 +1,7 @@
 //! Keeps an environment from using the ports, host names and data of another one.
 
+use std::collections::BTreeSet;
+
 use mill_config::authoring::{Span, listed, quote, text};
 use mill_model::route::ANY_HOST;
 use mill_model::spec::NetworkMode;
@@ -65,14 +67,54 @@ impl Converter<'_> {
         }
     }
 
+    /// Makes a preview's redirects to the hosts of its project stay in the preview. It needs the routes of all services.
+    pub(super) fn separate_redirects(&self, workloads: &mut [Line]) {
+        let Some(environment) = self.model.environment() else { return };
+        if !matches!(environment.kind, EnvironmentKind::Preview { .. }) {
+            return;
+        }
+        let routes = workloads.iter().flat_map(|it| &it.fields).filter(|line| line.name == "route");
+        let own_hosts: BTreeSet<String> = routes
+            .flat_map(|route| &route.values)
+            .filter_map(|host| Some(unquoted(host)?.to_owned()))
+            .collect();
+
+        let routes = workloads.iter_mut().flat_map(|it| &mut it.fields).filter(|line| line.name == "route");
+        let redirects = routes.flat_map(|route| &mut route.fields).filter(|field| field.name == "redirect");
+        for target in redirects.flat_map(|redirect| &mut redirect.values) {
+            let Some((scheme, rest)) = target.split_once("://") else { continue };
+            let (host, path) = rest.split_at(rest.find([':', '/', '?', '#', '"']).unwrap_or(rest.len()));
+            if let Some(own) = self.counterpart(&environment.name, &own_hosts, &host.to_ascii_lowercase()) {
+                *target = format!("{scheme}://{own}{path}");
+            }
+        }
+    }
+
+    /// Returns the preview's host for a host of another environment. `None` for any other site.
+    fn counterpart(&self, preview: &str, own_hosts: &BTreeSet<String>, host: &str) -> Option<String> {
+        let renamed = preview_host(preview, host);
+        if own_hosts.contains(&renamed) {
+            return Some(renamed);
+        }
+        if self.model.environments.hosts.contains(host) {
+            return self.model.variables.get("MILL_DOMAIN").cloned();
+        }
+        let (label, parent) = host.split_once('.')?;
+        own_hosts.contains(&format!("*.{preview}.{parent}")).then(|| format!("{label}.{preview}.{parent}"))
+    }
+
     /// Changes a quoted host name, unless `${MILL_DOMAIN}` has made it the preview's already.
     fn rename_host(&self, preview: &str, quoted: &mut String) {
-        let Some(host) = quoted.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) else { return };
+        let Some(host) = unquoted(quoted) else { return };
         let is_own = |own: &String| host == own || host.ends_with(&format!(".{own}"));
         if !self.model.variables.get("MILL_DOMAIN").is_some_and(is_own) {
             *quoted = format!("\"{}\"", preview_host(preview, host));
         }
     }
+}
+
+fn unquoted(value: &str) -> Option<&str> {
+    value.strip_prefix('"')?.strip_suffix('"')
 }
 
 /// Returns true for a writable path of a node or of a file server.

@@ -303,11 +303,17 @@ impl<'a> Converter<'a> {
             &Line::new("project", at).value(text(model.project().as_ref().map_or("", |name| name.as_str()))),
             &self.comments,
         );
+        let mut blocks = vec![];
+        let mut comments = vec![];
         for (name, service) in services {
             self.comments.clear();
-            let block = self.workload(name, service);
+            blocks.push(self.workload(name, service));
+            comments.push(self.comments.clone());
+        }
+        self.separate_redirects(&mut blocks);
+        for (block, comments) in blocks.iter().zip(&comments) {
             page.blank();
-            page.write(&block, &self.comments);
+            page.write(block, comments);
         }
         page
     }

@@ -107,6 +107,27 @@ fn preview_has_its_own_hosts_and_data_and_no_ports() {
 }
 
 #[test]
+fn preview_redirects_to_its_own_hosts() {
+    for (target, expected) in [
+        ("https://notes.test", "https://pr-42.staging.test"),
+        ("https://staging.test/new?a", "https://pr-42.staging.test/new?a"),
+        ("https://${MILL_DOMAIN}", "https://pr-42.staging.test"),
+        ("http://Shop.test:8080/", "http://pr-42.shop.test:8080/"),
+        ("https://a.app.test", "https://a.pr-42.app.test"),
+        ("https://elsewhere.test", "https://elsewhere.test"),
+    ] {
+        let services = format!(
+            "api: {{image: api, expose: [81], x-mill: {{route: {{old.test: {{redirect: '{target}'}}}}}}}}
+  shop: {{image: shop, expose: [82], x-mill: {{route: [shop.test, '*.app.test']}}}}"
+        );
+        let file =
+            FILE.replace("db: {image: db}", &services).replace("domain: staging", "domain: web=staging");
+        let source = project(&file, "pr-42", "staging").config().source;
+        assert!(source.contains(&format!("redirect=\"{expected}\"")), "{target}: {source}");
+    }
+}
+
+#[test]
 fn only_the_main_environment_mounts_the_directories_of_its_node() {
     let count = |file: &str, name| {
         let conversion = project(file, name, "").config();
