@@ -42,12 +42,12 @@ mod yaml;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
 use mill_model::compose::DeployedProject;
-use mill_model::{ProjectName, Timestamp};
+use mill_model::{ProjectName, Timestamp, WorkloadName};
 
 pub use convert::{
     Build, Conversion, ConvertOptions, LocalMount, MountKind, MountReason, Secret, SecretOrigin, Seed,
@@ -62,7 +62,7 @@ pub use load::LocalVariables;
 pub use locate::{FILE_NAMES, is_compose};
 pub use model::Model;
 pub use pre_start::hook_owner;
-pub use pulled_builds::is_publishable;
+pub use pulled_builds::{is_publishable, is_pulling};
 pub use report::{Findings, Texts};
 pub use short_forms::volume_parts;
 pub use substitute::VariableUse;
@@ -151,6 +151,8 @@ pub struct Request {
     pub skips_mounts: bool,
     pub purpose: Purpose,
     pub builds: BuildPolicy,
+    /// The services with `build` whose images can't be pulled. They are built instead, as under Docker.
+    pub unpullable: BTreeSet<WorkloadName>,
     /// True if new services get Docker's defaults: no restart without `restart`, and a published port for `ports: ["80"]`.
     pub has_docker_defaults: bool,
     /// Treatment of the services that mount Docker's socket, unless their own `x-mill` names one.
@@ -178,7 +180,11 @@ pub enum BuildPolicy {
     Current,
     /// The image that was last built or pulled will do, as under Docker.
     Missing,
+    /// As `Missing`, but a registry's image comes first: `compose up --pull always`.
+    PullFirst,
     Never,
+    /// As `Current`, also for a service whose `pull_policy` asks for the registry's image: `--build`.
+    Always,
 }
 
 /// The use that a project is read for.

@@ -86,6 +86,9 @@ impl Model {
             report,
         };
         model.drop_docker_socket(request.docker_socket);
+        if request.purpose == Purpose::Deploy {
+            model.settle_pull_policies(files, &request.unpullable);
+        }
         model.drop_pulled_builds(files);
         if request.purpose == Purpose::Deploy {
             model.add_pre_start_tasks();

@@ -40,6 +40,17 @@ pub fn modified(metadata: &Metadata) -> (u64, u32) {
     since.map_or((0, 0), |since| (since.as_secs(), since.subsec_nanos()))
 }
 
+/// Returns the seconds and nanoseconds of the inode's last change. Unlike the modification time, no program can set it.
+#[cfg(unix)]
+pub fn status_changed(metadata: &Metadata) -> (i64, i64) {
+    (metadata.ctime(), metadata.ctime_nsec())
+}
+
+#[cfg(windows)]
+pub const fn status_changed(_: &Metadata) -> (i64, i64) {
+    (0, 0)
+}
+
 /// Sets the owner first, because a new one clears the set-user-ID bit.
 ///
 /// # Errors

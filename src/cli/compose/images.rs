@@ -205,6 +205,7 @@ pub(super) async fn build(ui: &mut Ui<'_>, target: &Target<'_>, args: &BuildArgs
     let mut files = target.files()?;
     files.change(&changes);
     files.request.skips_mounts = true;
+    files.request.builds = mill_compose::BuildPolicy::Always;
     let mut deployment = FileArgs::default().read_compose(files, &names, target.invocation).await?;
     deployment.request.file_images.clear();
     let api = target.invocation.api()?;

@@ -58,7 +58,9 @@ impl BuildArgs {
     pub(crate) const fn policy(self) -> BuildPolicy {
         if self.no_build {
             BuildPolicy::Never
-        } else if self.reuses_latest && !self.build && !self.registry {
+        } else if self.build {
+            BuildPolicy::Always
+        } else if self.reuses_latest && !self.registry {
             BuildPolicy::Missing
         } else {
             BuildPolicy::Current
@@ -116,18 +118,23 @@ impl PendingBuilds {
                 name: build.name.clone(),
             });
             let is_published = args.registry && build.spec.image.is_some();
+            let follows_sources = build.follows_sources;
             let may_reuse = !args.build && !is_published;
             let mut versions = known
                 .images
                 .iter()
                 .filter(|known| known.image.repository == latest.repository && !known.nodes.is_empty());
-            let is_current = |known: &Image| match args.reuses_latest || args.no_build {
-                true => known.tags.iter().any(|tag| tag == DEFAULT_TAG),
-                false => source.is_some() && known.source == *source,
+            let is_current = |known: &Image| {
+                if follows_sources {
+                    source.as_ref().is_some_and(|it| known.source.as_ref() == Some(&it.digest))
+                } else {
+                    known.tags.iter().any(|tag| tag == DEFAULT_TAG)
+                }
             };
             let mut same = versions.find(|known| may_reuse && is_current(known));
             *is_sent = same.is_none() && !build.users.is_empty();
             if args.reuses_latest
+                && !follows_sources
                 && let Some((name, known)) = build.spec.image.as_ref().zip(same)
                 && pending.local.add_later_build(shell, name, known, &build.users).await
             {
@@ -249,9 +256,10 @@ impl BuildRun<'_, '_> {
         Workload { project: self.project.clone(), name: planned.build.name.clone() }
     }
 
+    /// Chooses the node for an image. The upload has no source until the build has ended.
     pub(super) async fn upload(&self, planned: &PlannedBuild) -> Result<Upload<'static>, CliError> {
         let to = Destination::choose(self.api, &self.api.images().await?, self.repository(planned));
-        Ok(Upload { to, tag: DEFAULT_TAG, source: planned.source.clone() })
+        Ok(Upload { to, tag: DEFAULT_TAG, source: None })
     }
 }
 

@@ -44,16 +44,17 @@ pub(super) async fn run<'a>(
             images.push((planned, name.parse().map_err(invalid)?));
         } else {
             let mut upload = run.upload(planned).await?;
-            let image = match planned.source.as_ref().and_then(|source| exports.remove(source)) {
+            let image = match planned.source_digest().and_then(|source| exports.remove(source)) {
                 Some((image, api)) if !planned.is_base => {
                     upload.to.api = api;
                     image
                 }
                 _ => build_and_export(run, builder, build, &mut upload.to).await?,
             };
+            upload.source = planned.verified_source();
             let api = upload.to.api.clone();
             images.push((planned, upload.send(run.ui, &mut run.steps, &image).await?));
-            exports.extend(planned.source.as_ref().map(|source| (source, (image, api))));
+            exports.extend(planned.source_digest().map(|source| (source, (image, api))));
         }
     }
     Ok(images)

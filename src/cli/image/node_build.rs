@@ -143,6 +143,7 @@ async fn store(
 ) -> Result<ImageRef, CliError> {
     run.steps.begin(run.ui, planned.build.name.as_str(), "storing")?;
     let mut upload = run.upload(planned).await?;
+    upload.source = planned.verified_source();
     upload.to.pin(builder.node.clone());
     let mut arguments = vec![ImageRef::pushed(&upload.to.repository).to_string()];
 

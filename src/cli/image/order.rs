@@ -7,20 +7,31 @@
 use std::collections::BTreeSet;
 
 use mill_compose::Build;
-use mill_local::builder::{base_images, source_digest};
+use mill_local::builder::{BuildSource, base_images};
 use mill_model::image::DEFAULT_TAG;
 use mill_model::{Digest, ImageRef, ProjectName, Workload, WorkloadName};
 
 /// An image that a service runs, or a base of such an image.
 pub(super) struct PlannedBuild {
     pub(super) build: Build,
-    /// The digest of its files and bases.
-    pub(super) source: Option<Digest>,
+    /// Its files and bases before the build.
+    pub(super) source: Option<BuildSource>,
     pub(super) bases: Vec<WorkloadName>,
     /// True if the cluster needs this image.
     pub(super) is_sent: bool,
     /// True if a later build needs this image in the builder's store.
     pub(super) is_base: bool,
+}
+
+impl PlannedBuild {
+    pub(super) fn source_digest(&self) -> Option<&Digest> {
+        self.source.as_ref().map(|source| &source.digest)
+    }
+
+    /// Returns the digest by which later deploys may reuse the finished build. `None` if the builder may have read other files.
+    pub(super) fn verified_source(&self) -> Option<Digest> {
+        self.source.as_ref().filter(|source| source.is_unchanged()).map(|source| source.digest.clone())
+    }
 }
 
 /// Returns the builds that have users and their bases, each after its own bases.
@@ -68,8 +79,8 @@ impl<'a> BaseSearch<'a> {
             }
         }
         let earlier = self.ordered.iter().filter(|planned| bases.contains(&planned.build.name));
-        let digests: Vec<_> = earlier.map(|planned| planned.source.as_ref()).collect();
-        let source = source_digest(&build.spec, &digests);
+        let sources: Vec<_> = earlier.map(|planned| planned.source.as_ref()).collect();
+        let source = BuildSource::read(&build.spec, &sources);
         self.ordered.push(PlannedBuild {
             build: build.clone(),
             source,
@@ -134,7 +145,7 @@ services:
 
     #[test]
     fn changed_base_changes_the_digest_of_its_dependents() {
-        let digest = |system| builds(system, "web").pop().unwrap().source.unwrap();
+        let digest = |system| builds(system, "web").pop().unwrap().source.unwrap().digest;
         assert_eq!(digest("debian"), digest("debian"));
         assert_ne!(digest("debian"), digest("alpine"));
     }

@@ -10,7 +10,7 @@ use mill_model::{BuildSpec, SecretBox, WorkloadName};
 use super::page::Line;
 use super::{Converter, Workload, names, unsupported};
 use crate::tree::Node;
-use crate::{BuildPolicy, hook_owner, paths};
+use crate::{BuildPolicy, hook_owner, is_pulling, paths};
 
 /// An image that is built on this machine.
 #[derive(Debug, Clone)]
@@ -22,6 +22,8 @@ pub struct Build {
     pub spec: BuildSpec,
     /// The name that Docker Compose gives the image of a service without `image`.
     pub default_image: String,
+    /// True if the image must be of the present sources. Otherwise the last one will do.
+    pub follows_sources: bool,
 }
 
 /// Keys that are flags of the builder, each with that flag.
@@ -136,11 +138,16 @@ impl<'a> Converter<'a> {
             image: Some(service.text_at("image").to_owned()).filter(|image| !image.is_empty()),
             context,
         };
-        if self.model.builds == BuildPolicy::Current || !self.model.deployed.built.contains(&name) {
+        let follows_sources = match self.model.builds {
+            BuildPolicy::Current | BuildPolicy::Always => true,
+            BuildPolicy::Missing | BuildPolicy::PullFirst => service.text_at("pull_policy") == "build",
+            BuildPolicy::Never => false,
+        };
+        if follows_sources || !self.model.deployed.built.contains(&name) {
             self.check_dockerfile(&spec, build);
         }
         self.further_flags(build, &mut spec);
-        self.builds.push(Build { name, users: vec![user], spec, default_image });
+        self.builds.push(Build { name, users: vec![user], spec, default_image, follows_sources });
     }
 
     fn check_dockerfile(&mut self, spec: &BuildSpec, build: &Node) {
@@ -208,8 +215,7 @@ impl<'a> Converter<'a> {
 
 /// The `build` of a service, unless its image is to be pulled.
 fn built(service: &Node) -> Option<&Node> {
-    let is_pulled = !service.text_at("image").is_empty()
-        && !["", "build", "never"].contains(&service.text_at("pull_policy"));
+    let is_pulled = !service.text_at("image").is_empty() && is_pulling(service.text_at("pull_policy"));
     service.get("build").filter(|_| !is_pulled)
 }
 

@@ -54,6 +54,39 @@ fn buildable_image_is_the_one_that_was_pulled_or_built_last() {
 }
 
 #[test]
+fn pull_policy_and_command_decide_between_a_build_and_a_pull() {
+    let new = json!({});
+    let built = json!({"built": ["web"], "images": {"web": "mill.local/shop/web"}});
+    for (written, policy, state, is_pullable, expected) in [
+        ("build", BuildPolicy::Missing, &built, true, "current build"),
+        ("build", BuildPolicy::Never, &built, true, "last build"),
+        ("never", BuildPolicy::Missing, &built, true, "last build"),
+        ("missing", BuildPolicy::Missing, &new, true, "pull"),
+        ("missing", BuildPolicy::Missing, &new, false, "last build"),
+        ("missing", BuildPolicy::Missing, &built, true, "last build"),
+        ("always", BuildPolicy::Missing, &built, true, "pull"),
+        ("always", BuildPolicy::Current, &built, false, "current build"),
+        ("always", BuildPolicy::Never, &new, false, "pull"),
+        ("always", BuildPolicy::Always, &new, true, "current build"),
+        ("build", BuildPolicy::PullFirst, &built, true, "pull"),
+    ] {
+        let compose =
+            format!("services: {{web: {{image: 'r.test/web:v1', build: ., pull_policy: {written}}}}}");
+        let mut project = Project::new(&compose).file("Dockerfile", "").deployed(state);
+        project.request.builds = policy;
+        if !is_pullable {
+            project.request.unpullable.insert("web".parse().unwrap());
+        }
+        let found = match project.config().builds.first() {
+            Some(build) if build.follows_sources => "current build",
+            Some(_) => "last build",
+            None => "pull",
+        };
+        assert_eq!(found, expected, "{written} {policy:?} {state} {is_pullable}");
+    }
+}
+
+#[test]
 fn bare_name_of_a_build_is_never_pulled() {
     let mut project = Project::web("build: absent");
     project.request.builds = BuildPolicy::Never;

@@ -26,7 +26,7 @@ use tokio::sync::mpsc;
 pub use self::bases::base_images;
 pub use self::export::BuilderImage;
 pub use self::remote::{RemoteBuild, RemoteBuildError};
-pub use self::source::source_digest;
+pub use self::source::BuildSource;
 pub use self::store::{ImageOrigin, StoredImage};
 use crate::image::{ArchiveError, temporary_file};
 
