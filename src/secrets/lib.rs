@@ -18,7 +18,7 @@ mod secret_index;
 mod value;
 
 pub use pins::{UnknownSecret, pin_all, roll, users};
-pub use references::{names, names_of_service, names_of_task};
+pub use references::{names, names_of_service, names_of_task, rename};
 pub use secret_index::SecretIndex;
 pub use value::{ValueError, check};
 

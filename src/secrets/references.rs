@@ -37,3 +37,18 @@ pub fn names(container: &ContainerSpec, health: Option<&HealthCheck>) -> BTreeSe
     let files = container.secrets.iter().map(|file| &file.name);
     in_texts.chain(files).filter_map(|name| SecretName::new(name.as_str()).ok()).collect()
 }
+
+/// Makes a container refer to the secret `to` wherever it names `from`. Its pins are left as they are.
+pub fn rename(container: &mut ContainerSpec, from: &SecretName, to: &SecretName) {
+    let replace = |name: &mut String| {
+        if name == from.as_str() {
+            *name = to.to_string();
+        }
+    };
+    for part in container.templates_mut().flat_map(|template| &mut template.parts) {
+        if let Part::Secret(name) = part {
+            replace(name);
+        }
+    }
+    container.secrets.iter_mut().for_each(|file| replace(&mut file.name));
+}

@@ -29,6 +29,7 @@ mod mesh;
 mod mounts;
 mod notify;
 mod panics;
+mod one_off_secrets;
 mod ports;
 mod previews;
 mod programs;

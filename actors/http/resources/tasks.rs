@@ -59,7 +59,7 @@ async fn spawn(Call { server, caller, .. }: Call, request: SpawnRequest) -> Answ
 }
 
 async fn run(Call { server, caller, .. }: Call, request: RunRequest) -> Answer<Task> {
-    let (config, warnings) = prepare_run(&server, &caller, &request.config).await?;
+    let config = prepare_run(&server, &caller, &request.config).await?;
     let Some(workload) = config.workloads().find(|(name, ..)| **name == request.service) else {
         let message = format!("{} has no service or task `{}`", request.config.file, request.service);
         return Err(ApiError::new(Code::BadRequest, message));
@@ -71,7 +71,7 @@ async fn run(Call { server, caller, .. }: Call, request: RunRequest) -> Answer<T
         spec.one_off = Some(OneOff { service: request.service, kept: request.kept });
     }
     let input = request.stdin.then_some(request.tty);
-    Ok(Task { warnings, ..submit(&server, &caller, config.name, spec, input).await? })
+    submit(&server, &caller, config.name, spec, input).await
 }
 
 /// Has a task run. `input` is present if a client supplies its standard input, and true if that is a terminal.

@@ -3,6 +3,7 @@
 //! # Why
 //! A plan must show what a new value changes without setting it, and a deploy that is refused shouldn't have set it.
 //! Each deploy pins the version that has its own value, so two that arrive at once don't get each other's.
+//! A one-off run stores its values under other names, because a deploy without a value takes the secret's newest one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,12 +16,16 @@ use mill_drivers::seal::Seal;
 use mill_fsm::Cluster;
 use mill_fsm::project_change::pin_secret;
 use mill_model::limits::SECRETS_MAX;
-use mill_model::{ProjectName, ProjectSpec, SecretBox, SecretId, WorkloadName};
+use mill_model::{ProjectName, ProjectSpec, SecretBox, SecretId, SecretName, WorkloadName};
 use mill_secrets::SecretIndex;
 
+use super::images::containers_mut;
 use crate::caller::Caller;
 use crate::resources::secrets::{seal_value, store, unfit};
 use crate::server::Server;
+
+/// Beginning of the names under which the values of one-off runs are stored.
+const RUN_PREFIX: &str = "mill.run.";
 
 /// The values that the cluster doesn't have yet, each with the version that it would get.
 #[derive(Default)]
@@ -120,6 +125,40 @@ impl NewSecrets {
     pub(super) fn named_in(&self, caller: &Caller) -> Caller {
         let names: Vec<String> = self.0.keys().map(|id| format!("secret {id}")).collect();
         if names.is_empty() { caller.clone() } else { caller.doing(&names.join(", ")) }
+    }
+
+    /// Stores the values for the containers of a one-off run, and leaves the project's secrets as they are.
+    pub(super) async fn store_for_run(
+        &self,
+        server: &Server,
+        caller: &Caller,
+        target: &mut ProjectSpec,
+    ) -> Result<(), ApiError> {
+        for (id, (_, value)) in &self.0 {
+            let name = SecretName::new(format!("{RUN_PREFIX}{}", id.name)).map_err(|error| {
+                ApiError::new(Code::BadRequest, format!("a run can't have its own value of {id}"))
+                    .because(error.to_string())
+                    .hint("use a shorter name, or deploy the value first")
+            })?;
+            let own = SecretId { name, ..id.clone() };
+            let stored = version_with(&server.cluster(), &own, value, &*server.backend.drivers().seal);
+            let version = if let Some(version) = stored {
+                version
+            } else {
+                let caller = caller.for_part(id.name.as_str()).doing(&format!("secret {own}"));
+                store(server, &caller, &own, value, None).await?.0
+            };
+
+            for (_, container) in containers_mut(target) {
+                mill_secrets::rename(container, &id.name, &own.name);
+                for pin in container.pins.iter_mut().filter(|pin| pin.secret == *id) {
+                    pin.secret = own.clone();
+                    pin.version = version;
+                }
+                container.pins.sort();
+            }
+        }
+        Ok(())
     }
 
     /// Sets each in an entry of its own, and pins the version that it really got.

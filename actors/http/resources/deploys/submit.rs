@@ -91,18 +91,17 @@ fn intent(
     }
 }
 
-/// Checks and pins a config of which one service is run once, and stores its secrets.
+/// Checks and pins a config of which one service is run once, and stores the run's own secrets.
 pub(crate) async fn prepare_run(
     server: &Server,
     caller: &Caller,
     request: &DeployRequest,
-) -> Result<(ProjectSpec, Vec<Warning>), ApiError> {
+) -> Result<ProjectSpec, ApiError> {
     let PreparedDeploy { mut target, secrets, .. } = prepare(server, caller, request, Purpose::Run).await?;
     privileges::check(&server.cluster(), &caller.role, &target)?;
     Box::pin(create_preview(server, caller, request, &target.name)).await?;
-    let warnings = secrets.warnings(&server.cluster(), &*server.backend.drivers().seal);
-    secrets.store(server, caller, &mut target, &BTreeSet::new()).await?;
-    Ok((target, warnings))
+    secrets.store_for_run(server, caller, &mut target).await?;
+    Ok(target)
 }
 
 /// Creates a preview without services, if a task comes before its first deploy. The task then yields, and its volumes expire.
