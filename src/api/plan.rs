@@ -168,6 +168,8 @@ pub enum WarningCode {
     ClientAddress,
     /// A path that has data would get another volume or directory, or none.
     DataDetached,
+    /// The data of a volume or directory is missing from its node, so that its containers can't start.
+    DataMissing,
     /// A volume needs the space of deleted data that can still be reverted.
     DeletedDataErased,
     /// Replicas stop before their successors start.
@@ -191,6 +193,8 @@ pub enum WarningCode {
     NodeNetwork,
     /// A bind mount ties a service to one node.
     PinnedToNode,
+    /// Another environment writes to a path that production uses.
+    ProductionPath,
     /// The file overrides the number of replicas that was set by hand.
     ScaleOverridden,
     /// A stored secret would get another value.

@@ -1,14 +1,16 @@
 //! Finds the paths to which a deploy would give other data than they have.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::Path;
 
 use mill_api::plan::{Warning, WarningCode};
 use mill_fsm::Cluster;
+use mill_model::limits::HISTORY_KEPT;
 use mill_model::names::VolumeName;
+use mill_model::spec::pinned_node;
 use mill_model::volume::is_local_copy;
-use mill_model::{ContainerSpec, ProjectSpec, ServiceSpec, VolumeId, WorkloadName};
+use mill_model::{ContainerSpec, NodeName, ProjectSpec, ServiceSpec, Timestamp, VolumeId, WorkloadName};
 
 use crate::plan::Notes;
 
@@ -31,6 +33,35 @@ pub fn downgrades(cluster: &Cluster, target: &ProjectSpec) -> Vec<Warning> {
     warnings
 }
 
+/// Lists the paths of a node that the project may write and the target doesn't, each with the time of its first deploy. A path
+/// that may be older than the project's history is left out.
+pub fn dropped_paths(
+    cluster: &Cluster,
+    target: &ProjectSpec,
+    node: &NodeName,
+) -> BTreeMap<String, Timestamp> {
+    let Some(history) = cluster.projects.get(&target.name).map(|project| &project.history) else {
+        return BTreeMap::new();
+    };
+    let writes = |spec: &ProjectSpec, path: &str| {
+        spec.containers().flat_map(ContainerSpec::writable_mounts).any(|mount| mount.source == path)
+    };
+
+    let users = cluster.storage_of(&target.name).users;
+    let mut dropped = BTreeMap::new();
+    for (_, container, _) in users.workloads().filter(|(.., place)| pinned_node(place) == Some(node)) {
+        for mount in container.writable_mounts().filter(|mount| !writes(target, &mount.source)) {
+            let first = history.iter().enumerate().find(|(_, past)| writes(&past.target, &mount.source));
+            if let Some((index, past)) = first
+                && (index > 0 || history.len() < HISTORY_KEPT)
+            {
+                dropped.insert(mount.source.clone(), past.started_at);
+            }
+        }
+    }
+    dropped
+}
+
 /// The storage behind a path of a container.
 #[derive(PartialEq)]
 enum Storage<'a> {
@@ -48,18 +79,27 @@ struct Comparison<'a> {
     /// True if `earlier` is still being deployed, so that its volumes may not exist yet.
     is_open: bool,
     used_volumes: &'a BTreeSet<VolumeName>,
+    unchanged_files: &'a BTreeSet<String>,
 }
 
 /// Returns a warning for each such path. An open deploy may succeed or not, so both outcomes are compared.
-pub fn of(cluster: &Cluster, target: &ProjectSpec) -> Notes {
+///
+/// `unchanged_files` are files of a node that no container has changed. Another path of the node may take the place of one.
+pub fn of(cluster: &Cluster, target: &ProjectSpec, unchanged_files: &BTreeSet<String>) -> Notes {
     let storage = cluster.storage_of(&target.name);
     let open = cluster.open_deploys(&target.name).filter(|deploy| !deploy.kind.is_relative());
     let open = open.map(|deploy| (deploy.target.as_ref(), true));
 
     let mut notes = Notes::new();
     for (earlier, is_open) in [(&storage.users, false)].into_iter().chain(open) {
-        let comparison =
-            Comparison { cluster, target, earlier, is_open, used_volumes: &storage.used_volumes };
+        let comparison = Comparison {
+            cluster,
+            target,
+            earlier,
+            is_open,
+            used_volumes: &storage.used_volumes,
+            unchanged_files,
+        };
         for (name, container, _) in target.workloads() {
             for warning in comparison.warnings(name, container) {
                 let own = notes.entry(name.clone()).or_default();
@@ -87,6 +127,7 @@ impl Comparison<'_> {
                     "a new anonymous volume".to_owned()
                 }
                 Some(same) if *same == had => continue,
+                Some(Storage::Directory(_)) if self.is_unchanged_file(&had) => continue,
                 // The client may be about to copy the directory.
                 Some(Storage::Volume(id, _)) if !self.exists(id) && matches!(had, Storage::Directory(_)) => {
                     format!("the new volume {id}")
@@ -131,6 +172,10 @@ impl Comparison<'_> {
                 .any(|(.., owner)| Path::new(&owner.path) == path),
             Storage::Directory(source) => container.writable_mounts().any(|mount| mount.source == *source),
         }
+    }
+
+    fn is_unchanged_file(&self, storage: &Storage<'_>) -> bool {
+        matches!(storage, Storage::Directory(source) if self.unchanged_files.contains(*source))
     }
 
     /// Returns true for a volume that a user has created, imported or restored, and that nothing has mounted yet. The copy

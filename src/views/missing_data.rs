@@ -1,5 +1,6 @@
 //! Shows the volumes whose data is missing from their nodes, and the remedies that each has.
 
+use mill_api::plan::{self, WarningCode};
 use mill_api::status::Alarm;
 use mill_api::why::Reason;
 use mill_fsm::Cluster;
@@ -27,6 +28,12 @@ pub(crate) fn reasons(cluster: &Cluster, workload: &Workload) -> Vec<Reason> {
         .collect()
 }
 
+/// Returns the warning for a deploy that needs a missing volume.
+pub fn in_plan(cluster: &Cluster, id: &VolumeId, volume: &Volume) -> plan::Warning {
+    let message = format!("the data of {} is missing", place(id, volume));
+    plan::Warning::new(WarningCode::DataMissing, message, hint(cluster, id, volume))
+}
+
 fn missing(cluster: &Cluster) -> impl Iterator<Item = (&VolumeId, &Volume)> {
     cluster.volumes.iter().filter(|(_, it)| it.is_missing() && cluster.nodes.contains_key(&it.node))
 }
@@ -39,12 +46,14 @@ fn place(id: &VolumeId, volume: &Volume) -> String {
 }
 
 fn hint(cluster: &Cluster, id: &VolumeId, volume: &Volume) -> String {
+    const PUT_BACK: &str = "mount its disk or put its directory back";
+    let reset = format!("`mill volume reset {id}` starts with an empty volume");
     let remedy = match failover_hint(cluster, id) {
         Some(failover) => failover,
         None if volume.backups.last.is_some() => {
             format!("`mill volume restore {id}` restores its last backup")
         }
-        None => format!("`mill volume reset {id}` starts with an empty volume"),
+        None => return format!("{PUT_BACK}. If the data is lost, or if you have moved it away, {reset}"),
     };
-    format!("mount its disk or put its directory back. If the data is lost, {remedy}")
+    format!("{PUT_BACK}. If the data is lost, {remedy}. If you have moved it away, {reset}")
 }

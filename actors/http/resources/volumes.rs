@@ -13,6 +13,7 @@ use mill_views::View;
 
 use crate::caller::Caller;
 use crate::refusal::rejected_write;
+use crate::resources::deploys::node_data;
 use crate::router::{Answer, Call, Router};
 use crate::server::Server;
 
@@ -119,7 +120,10 @@ async fn delete(call: Call, id: VolumeId) -> Answer<Volume> {
 }
 
 async fn reset(call: Call, id: VolumeId) -> Answer<Volume> {
-    let told = describe(&call.server.view(&call.cluster), &id)?;
+    let mut told = describe(&call.server.view(&call.cluster), &id)?;
+    if let Some(volume) = call.cluster.volumes.get(&id) {
+        told.missing |= node_data::is_missing(&call.server, &call.cluster, &id, volume).await;
+    }
     let node = &told.node;
     if let Some(directory) = &told.directory
         && !told.node_removed

@@ -350,6 +350,10 @@ impl Volumes for FakeVolumes {
         Ok(self.copies().contains_key(&(id.clone(), stamp)))
     }
 
+    async fn text_file_changed_at(&self, path: PathBuf) -> Option<Timestamp> {
+        inspect::text_file_changed_at(&path)
+    }
+
     async fn inspect(
         &self,
         id: &VolumeId,

@@ -1,7 +1,7 @@
-//! Finds out whether a directory has files, and tells it from another one at the same path.
+//! Finds out whether a directory has files, tells it from another one at the same path, and dates a file.
 
-use std::fs::{self, Metadata};
-use std::io::{self, ErrorKind};
+use std::fs::{self, File, Metadata};
+use std::io::{self, ErrorKind, Read as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::UNIX_EPOCH;
@@ -14,6 +14,9 @@ use super::{VolumeError, copies, directory, stamp, system};
 
 /// A new file system or a new clone of a repository has these, so they aren't a sign of data.
 const PLACEHOLDERS: [&str; 4] = ["lost+found", ".gitkeep", ".gitignore", ".keep"];
+
+/// Bytes at the start of a file that show whether it is text. The header of a database has a NUL within them.
+const HEAD_BYTES: u64 = 4096;
 
 /// Inspects the data with this stamp, which is at `source` for a bind mount.
 pub(super) fn volume(
@@ -43,6 +46,20 @@ pub(super) fn path(path: &Path) -> Result<Inspection, VolumeError> {
         }
         result => result.map_err(system("read", path)),
     }
+}
+
+/// Returns `None` for anything but a text file. A program can set the modification time back, but not the inode's change time.
+pub(super) fn text_file_changed_at(path: &Path) -> Option<Timestamp> {
+    // Opening a FIFO would block.
+    let metadata = fs::metadata(path).ok().filter(Metadata::is_file)?;
+    let mut head = vec![];
+    File::open(path).ok()?.take(HEAD_BYTES).read_to_end(&mut head).ok()?;
+    if head.contains(&0) {
+        return None;
+    }
+
+    let inode_changed = u64::try_from(metadata.ctime() * 1000 + metadata.ctime_nsec() / 1_000_000).ok()?;
+    Some(Timestamp::from(metadata.modified().ok()?).max(Timestamp(inode_changed)))
 }
 
 fn inspect(path: &Path) -> io::Result<Inspection> {

@@ -189,6 +189,9 @@ pub trait Volumes: ReplacedCopies + StandbyCopies + Send + Sync + 'static {
     /// Returns true if the node has the data of a volume.
     async fn has(&self, volume: &VolumeId, stamp: Option<Timestamp>) -> Result<bool, VolumeError>;
 
+    /// Returns the time of the last change to a text file of this node. `None` if the path is anything else, or can't be read.
+    async fn text_file_changed_at(&self, path: PathBuf) -> Option<Timestamp>;
+
     /// Looks at a volume's data without changing anything. `directory` is the source of its bind mount, if it stands for one.
     async fn inspect(
         &self,

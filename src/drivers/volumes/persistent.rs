@@ -351,6 +351,10 @@ impl Volumes for LocalVolumes {
         self.volume(id).off_thread(move |point| has(point, stamp)).await
     }
 
+    async fn text_file_changed_at(&self, path: PathBuf) -> Option<Timestamp> {
+        tokio::task::spawn_blocking(move || inspect::text_file_changed_at(&path)).await.ok().flatten()
+    }
+
     async fn inspect(
         &self,
         id: &VolumeId,

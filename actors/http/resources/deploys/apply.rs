@@ -36,6 +36,8 @@ pub(crate) struct DeployIntent {
     pub(super) kept: BTreeSet<WorkloadName>,
     pub(super) secrets: NewSecrets,
     pub(super) origin: Option<ProjectOrigin>,
+    /// See [`super::node_data::unchanged_files`].
+    pub(super) unchanged_files: BTreeSet<String>,
 }
 
 impl DeployIntent {
@@ -52,6 +54,7 @@ impl DeployIntent {
             kept: BTreeSet::new(),
             secrets: NewSecrets::default(),
             origin: None,
+            unchanged_files: BTreeSet::new(),
         }
     }
 
@@ -79,7 +82,7 @@ impl DeployIntent {
 
         let mut base_revision = self.preconditions.revision;
         if self.preconditions.keeps_data {
-            check_data(cluster, target)?;
+            check_data(cluster, self)?;
             base_revision = Some(cluster.revision(project));
         }
         let commit = self.commit.clone().map(Commit::shortened);
@@ -170,9 +173,10 @@ pub(super) fn about_services(notes: Notes) -> impl Iterator<Item = Warning> {
         .flat_map(|(name, warnings)| warnings.into_iter().map(move |warning| warning.about(&name)))
 }
 
-fn check_data(cluster: &Cluster, target: &ProjectSpec) -> Result<(), ApiError> {
-    let risks: Vec<String> =
-        about_services(mill_views::data_risks::of(cluster, target)).map(|risk| risk.message).collect();
+fn check_data(cluster: &Cluster, wanted: &DeployIntent) -> Result<(), ApiError> {
+    let target = &wanted.target;
+    let risks = mill_views::data_risks::of(cluster, target, &wanted.unchanged_files);
+    let risks: Vec<String> = about_services(risks).map(|risk| risk.message).collect();
     if risks.is_empty() {
         return Ok(());
     }

@@ -16,7 +16,7 @@ use mill_model::limits::REPLICAS_MAX;
 use mill_model::{ContainerSpec, DeployId, ProjectName, ProjectSpec, RunAction, Workload, WorkloadName};
 
 use super::apply::{DeployIntent, about_services, begin};
-use super::{anonymous_volumes, grants};
+use super::{anonymous_volumes, grants, node_data};
 use crate::caller::Caller;
 use crate::lookup;
 use crate::lookup::no_such_workload;
@@ -69,11 +69,15 @@ async fn rollback(
     cluster.choices(&name).close_ports(&mut target);
     let target = Arc::new(target);
     let mut warnings = mill_views::exposure::removed_protections(&cluster, &target);
-    warnings.extend(about_services(mill_views::data_risks::of(&cluster, &target)));
+    let unchanged_files = node_data::unchanged_files(&server, &cluster, &target).await;
+    warnings.extend(about_services(mill_views::data_risks::of(&cluster, &target, &unchanged_files)));
     warnings.extend(mill_views::data_risks::downgrades(&cluster, &target));
     warnings.extend(mill_views::projects::failed_rollback_target(&cluster, past));
-    let wanted =
-        DeployIntent { preconditions: preconditions.unwrap_or_default(), ..DeployIntent::new(kind, target) };
+    let wanted = DeployIntent {
+        preconditions: preconditions.unwrap_or_default(),
+        unchanged_files,
+        ..DeployIntent::new(kind, target)
+    };
     Ok(Deploy { warnings, ..begin(&server, caller, wanted).await? })
 }
 

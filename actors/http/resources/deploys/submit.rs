@@ -21,8 +21,8 @@ use super::images::{UnresolvedImage, check_registries, pin};
 use super::mount_access::{MountPolicy, deployed_specs};
 use super::sent_secrets::NewSecrets;
 use super::{
-    abstract_sockets, anonymous_volumes, grants, image_settings, mounts, origin, privileges, pushed_images,
-    run_actions, volume_sizes,
+    abstract_sockets, anonymous_volumes, grants, image_settings, mounts, node_data, origin, privileges,
+    production_paths, pushed_images, run_actions, volume_sizes,
 };
 use crate::caller::Caller;
 use crate::refusal::rejected_write;
@@ -36,10 +36,10 @@ pub(crate) fn serve(router: &mut Router) {
 }
 
 async fn plan(Call { server, caller, .. }: Call, mut request: DeployRequest) -> Answer<Plan> {
-    let PreparedDeploy { target, notes, warnings, secrets, kept } =
+    let PreparedDeploy { target, notes, warnings, secrets, kept, unchanged_files } =
         prepare(&server, &caller, &request, Purpose::Plan).await?;
     request.keep.extend(kept);
-    let wanted = intent(&server, &caller, request, target, secrets);
+    let wanted = DeployIntent { unchanged_files, ..intent(&server, &caller, request, target, secrets) };
     apply::check(&server, &caller, &wanted)?;
     let cluster = server.cluster();
     let steps = cluster.preview(&wanted.target, wanted.kind, &wanted.kept);
@@ -54,7 +54,7 @@ async fn deploy(Call { server, caller, .. }: Call, mut request: DeployRequest) -
             humantime::format_duration(DURATION_MAX)
         )));
     }
-    let PreparedDeploy { mut target, notes, mut warnings, secrets, kept } =
+    let PreparedDeploy { mut target, notes, mut warnings, secrets, kept, unchanged_files } =
         prepare(&server, &caller, &request, Purpose::Deploy).await?;
     if request.unpublished {
         for service in &mut target.services {
@@ -64,7 +64,7 @@ async fn deploy(Call { server, caller, .. }: Call, mut request: DeployRequest) -
     }
     warnings.extend(about_services(notes));
     request.keep.extend(kept);
-    let wanted = intent(&server, &caller, request, target, secrets);
+    let wanted = DeployIntent { unchanged_files, ..intent(&server, &caller, request, target, secrets) };
     let deploy = begin(&server, caller, wanted).await?;
     Ok(Deploy { warnings, ..deploy })
 }
@@ -88,6 +88,7 @@ fn intent(
         preconditions: request.preconditions.unwrap_or_default(),
         kept: request.keep,
         secrets,
+        unchanged_files: BTreeSet::new(),
     }
 }
 
@@ -152,6 +153,7 @@ struct PreparedDeploy {
     secrets: NewSecrets,
     /// The services and tasks of the file that keep their deployed config.
     kept: BTreeSet<WorkloadName>,
+    unchanged_files: BTreeSet<String>,
 }
 
 async fn prepare(
@@ -200,10 +202,11 @@ async fn prepare(
         deployed: deployed_specs(&cluster, &parsed.spec.name),
     };
     mounts::resolve(&policy, &mut parsed, &mut notes)?;
+    production_paths::check(&cluster, &parsed.spec, request, &mut notes)?;
     note_tasks_of_earlier_levels(&cluster, &parsed.spec, &mut notes);
     pin_secrets(&mut parsed, request, &secrets.index(&cluster))?;
     if purpose == Purpose::Run {
-        return Ok(PreparedDeploy { target: parsed.spec, notes, warnings, secrets, kept: BTreeSet::new() });
+        return Ok(PreparedDeploy::new(parsed.spec, notes, warnings, secrets));
     }
     run_actions::set_generations(&mut parsed.spec, request, &cluster);
     anonymous_volumes::check_unsaved_data(server, &cluster, &parsed).await?;
@@ -219,19 +222,40 @@ async fn prepare(
     }
     volume_sizes::check(server, caller, &target, &mut notes).await?;
     note_risks(server, &cluster, &target, &mut notes).await;
-    // Asking the registries took time.
-    let cluster = server.cluster();
-    let kept = run_actions::add_kept(&mut target, request, &cluster)?;
-    routes::check_forward_auth(&cluster, &target)?;
-    origin::check_client(&cluster, &target, request)?;
-    warnings.extend(exposure::removed_protections(&cluster, &target));
-    for (name, warnings) in mill_views::data_risks::of(&cluster, &target) {
-        notes.entry(name).or_default().extend(warnings);
+    let mut prepared = PreparedDeploy::new(target, notes, warnings, secrets);
+    prepared.compare_with_deployed(server, request).await?;
+    Ok(prepared)
+}
+
+impl PreparedDeploy {
+    const fn new(target: ProjectSpec, notes: Notes, warnings: Vec<Warning>, secrets: NewSecrets) -> Self {
+        Self { target, notes, warnings, secrets, kept: BTreeSet::new(), unchanged_files: BTreeSet::new() }
     }
-    Ok(PreparedDeploy { target, notes, warnings, secrets, kept })
+
+    /// Adds the services that stay, and the warnings about what the deploy takes away.
+    async fn compare_with_deployed(
+        &mut self,
+        server: &Server,
+        request: &DeployRequest,
+    ) -> Result<(), ApiError> {
+        // Asking the registries took time.
+        let cluster = server.cluster();
+        self.kept = run_actions::add_kept(&mut self.target, request, &cluster)?;
+        let target = &self.target;
+        routes::check_forward_auth(&cluster, target)?;
+        origin::check_client(&cluster, target, request)?;
+        self.warnings.extend(exposure::removed_protections(&cluster, target));
+
+        self.unchanged_files = node_data::unchanged_files(server, &cluster, target).await;
+        for (name, warnings) in mill_views::data_risks::of(&cluster, target, &self.unchanged_files) {
+            self.notes.entry(name).or_default().extend(warnings);
+        }
+        Ok(())
+    }
 }
 
 async fn note_risks(server: &Server, cluster: &Cluster, target: &ProjectSpec, notes: &mut Notes) {
+    node_data::note_missing(server, cluster, target, notes).await;
     let unused = image_settings::unused(server, cluster, target).await;
     let conflicts = abstract_sockets::conflicts(server, cluster, target).await;
     for (name, warnings) in unused.into_iter().chain(conflicts).chain(mill_views::risks::of(cluster, target))

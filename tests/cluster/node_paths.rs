@@ -1,0 +1,100 @@
+//! Tests the guards of the paths that a project mounts from its node.
+
+use std::fs::{self, File};
+use std::time::{Duration, SystemTime};
+
+use mill_cli::Exit;
+
+use super::client::{Client, only_node, run_test};
+use super::{pass, secs};
+
+fn compose(volume: &str) -> String {
+    format!("services: {{web: {{image: registry.test/web:v1, volumes: ['{volume}']}}}}")
+}
+
+#[test]
+fn release_directory_may_replace_a_file_that_no_container_has_changed() {
+    run_test(async || {
+        let node = only_node().await;
+        let root = Client::on_node(&node);
+        for (project, volume, text, is_written, exit) in [
+            ("config", "./app:/app.conf", "port 80", false, Exit::Ok),
+            ("written", "./app:/app.json", "{}", true, Exit::Refused),
+            ("database", "./app:/app.db", "SQLite\0", false, Exit::Refused),
+            ("directory", ".:/data", "port 80", false, Exit::Refused),
+        ] {
+            for release in [1, 2] {
+                root.write(&format!("{project}/{release}/compose.yaml"), &compose(volume));
+                root.write(&format!("{project}/{release}/app"), text);
+            }
+            // The node's paused clock must be ahead of the files' real times.
+            pass(secs(30)).await;
+            let up = |release: u8| format!("up -p {project} -f {project}/{release}/compose.yaml");
+            root.expect(&up(1), Exit::Ok).await;
+            if is_written {
+                let later = SystemTime::now() + Duration::from_hours(1);
+                File::open(root.path(&format!("{project}/1/app"))).unwrap().set_modified(later).unwrap();
+            }
+
+            root.expect(&up(2), exit).await;
+            if exit == Exit::Ok {
+                root.expect(&format!("rollback {project}"), Exit::Ok).await;
+            }
+        }
+    });
+}
+
+#[test]
+fn plan_names_the_reset_for_a_data_directory_that_was_moved_away() {
+    run_test(async || {
+        let node = only_node().await;
+        let root = Client::on_node(&node);
+        root.write("compose.yaml", &compose("./data:/data"));
+        root.write("data/rows", "old format");
+        root.expect("up", Exit::Ok).await;
+        pass(secs(10)).await;
+        root.expect("stop", Exit::Ok).await;
+        fs::rename(root.path("data"), root.path("data.old")).unwrap();
+        fs::create_dir(root.path("data")).unwrap();
+
+        let plan = root.run("plan").await.text;
+        assert!(plan.contains("is missing") && plan.contains("`mill volume reset notes/dir-data`"), "{plan}");
+        root.expect("volume reset notes/dir-data --yes", Exit::Ok).await;
+        root.expect("up", Exit::Ok).await;
+        assert_eq!(node.fakes.containers.running().len(), 1);
+        assert_eq!(fs::read_to_string(root.path("data.old/rows")).unwrap(), "old format");
+    });
+}
+
+#[test]
+fn staging_may_read_but_not_write_the_path_of_production() {
+    run_test(async || {
+        let node = only_node().await;
+        let root = Client::on_node(&node);
+        root.write("live/rows", "customers");
+        let deploy = |path: &str| {
+            let volume = root.path(path).display().to_string();
+            root.write(
+                "compose.yaml",
+                &format!("x-mill: {{environments: {{staging: {{}}}}}}\n{}", compose(&volume)),
+            );
+        };
+        deploy("live:/data");
+        root.expect("up", Exit::Ok).await;
+
+        for path in ["live:/data", "live/staging:/data"] {
+            deploy(path);
+            for (line, exit) in [
+                ("plan --env staging", Exit::Refused),
+                ("up --env staging --yes", Exit::Refused),
+                ("compose --env staging run -d web", Exit::Failed),
+            ] {
+                assert!(root.expect(line, exit).await.contains("production project notes has files"));
+            }
+        }
+        for path in ["live:/live:ro", "other:/data"] {
+            deploy(path);
+            root.expect("up --env staging", Exit::Ok).await;
+        }
+    });
+}
