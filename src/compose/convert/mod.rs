@@ -303,6 +303,11 @@ impl<'a> Converter<'a> {
             &Line::new("project", at).value(text(model.project().as_ref().map_or("", |name| name.as_str()))),
             &self.comments,
         );
+        self.write_workloads(&mut page, services);
+        page
+    }
+
+    fn write_workloads(&mut self, page: &mut Page, services: Vec<(&'a str, &'a Node)>) {
         let mut blocks = vec![];
         let mut comments = vec![];
         for (name, service) in services {
@@ -315,7 +320,6 @@ impl<'a> Converter<'a> {
             page.blank();
             page.write(block, comments);
         }
-        page
     }
 
     fn workload(&mut self, name: &'a str, service: &'a Node) -> Line {
