@@ -249,7 +249,15 @@ pub const FURTHER: &[Scenario] = &[
 
 /// Paths of the product, each with the scenarios that test it.
 pub const AREAS: &[(&[&str], &[Scenario])] = &[
-    (&["src/cli/machines/", "src/local/package.rs"], &[over_ssh::OVER_SSH, behind_nat::BEHIND_NAT]),
+    (
+        &[
+            "src/cli/machines/",
+            "src/cli/commands/node_add.rs",
+            "src/cli/commands/upgrade.rs",
+            "src/local/package.rs",
+        ],
+        &[over_ssh::OVER_SSH, behind_nat::BEHIND_NAT],
+    ),
     (&["actors/keys/", "actors/monitor/expiry.rs", "src/api/client/"], &[ca_ends::CA_ENDS]),
     (
         &["src/cli/project/", "src/compose/", "src/fsm/storage.rs"],

@@ -1,16 +1,17 @@
 //! Maps each command to its connection options and to its implementation.
 
+use crate::commands::{
+    self, actors, adopt, allocs, backup, cert, compose, context, cp, dashboard, deploy, dns, doctor, down,
+    drain, env, events, history, init, inspect, join, kill, login, maintenance, mesh, nodes, notify, plan,
+    port_forward, promote, provider, ps, rebalance, recover, registry, restart, rollback, routes, run, scale,
+    secret, services, settings, ship, spawn, status, stop, token, top, undeploy, unseal, up, version, volume,
+    why,
+};
 use crate::connection::ConnectionArgs;
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::Ui;
-use crate::{
-    Command, actors, adopt, allocs, backup, cert, complete, compose, console, context, cp, dashboard, deploy,
-    dns, doctor, down, drain, env, events, exec, history, image, init, inspect, join, kill, login, logs,
-    maintenance, man, mesh, node, nodes, notify, plan, port_forward, promote, provider, ps, rebalance,
-    recover, registry, restart, rollback, routes, run, scale, secret, services, settings, ship, spawn,
-    status, stop, token, top, undeploy, unseal, up, version, volume, why,
-};
+use crate::{Command, complete, man, node};
 
 impl Command {
     /// Returns `None` for a command that asks no cluster.
@@ -103,7 +104,7 @@ pub(super) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, command: &Comm
         Command::Compose(args) => compose::run(ui, invocation, args).await,
         Command::Env(args) => env::run(ui, invocation, args).await,
         Command::Maintenance(args) => maintenance::run(ui, invocation, args).await,
-        Command::Image(args) => image::run(ui, invocation, args).await,
+        Command::Image(args) => commands::image::run(ui, invocation, args).await,
         Command::Plan(args) => plan::run(ui, invocation, args).await,
         Command::Deploy(args) => deploy::run(ui, invocation, args).await,
         Command::Doctor(_) => doctor::run(ui, invocation).await,
@@ -128,7 +129,10 @@ pub(super) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, command: &Comm
         Command::Secret(args) => secret::run(ui, invocation, args).await,
         Command::Run(args) => run::run(ui, invocation, args).await,
         Command::Spawn(args) => spawn::run(ui, invocation, args).await,
-        Command::Ps(args) => ps::run(ui, invocation, args).await,
+        Command::Ps(args) => match args.containers(invocation).await? {
+            Some(query) => compose::list_containers(ui, invocation, query).await,
+            None => ps::run(ui, invocation, args).await,
+        },
         Command::Kill(args) => kill::run(ui, invocation, args).await,
         Command::Status(_) => status::run(ui, invocation).await,
         Command::Services(args) => services::run(ui, invocation, args).await,
@@ -143,14 +147,14 @@ pub(super) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, command: &Comm
         Command::Leave(args) => drain::leave(ui, &invocation.api()?, args).await,
         Command::Inspect(args) => inspect::run(ui, invocation, args).await,
         Command::Why(args) => why::run(ui, invocation, args).await,
-        Command::Logs(args) => logs::run(ui, invocation, args).await,
+        Command::Logs(args) => commands::logs::run(ui, invocation, args).await,
         Command::Events(args) => events::run(ui, &invocation.api()?, args).await,
-        Command::Debug(args) => exec::debug(ui, invocation, args).await,
+        Command::Debug(args) => commands::exec::debug(ui, invocation, args).await,
         Command::PortForward(args) => port_forward::run(ui, invocation, args).await,
-        Command::Exec(args) => exec::run(invocation, args).await,
+        Command::Exec(args) => commands::exec::run(invocation, args).await,
         Command::Cp(args) => cp::run(ui, invocation, args).await,
         Command::Top(args) => top::run(ui, invocation, args).await,
-        Command::Console(args) => console::run(ui, &invocation.api()?, args).await,
+        Command::Console(args) => commands::console::run(ui, &invocation.api()?, args).await,
         Command::Ui(args) => dashboard::run(ui, &invocation.api()?, args).await,
         Command::Ship(args) => ship::run(ui, &invocation.api()?, args).await,
         Command::Notify(args) => notify::run(ui, &invocation.api()?, args).await,

@@ -10,8 +10,9 @@ use mill_compose::{Findings, Texts};
 use mill_config::{Diagnostics, RenderOptions};
 use serde::Serialize;
 
-use super::exit::Exit;
-use super::ui::{Colour, Scope, Terminal, printable};
+use crate::exit::Exit;
+use crate::hints::Scope;
+use crate::style::{Colour, Terminal, printable};
 
 /// Failure of a command.
 #[derive(Debug, Serialize)]

@@ -30,16 +30,16 @@ use mill_model::{
     SpecHash, Timestamp, Workload,
 };
 
-use super::ui::{Terminal, Ui};
-pub(crate) use access::{
+pub(crate) use self::access::{
     audit, certificates, created_token, dns_answer, join_token, own_certificates, ports, registries, routes,
     tokens, volumes,
 };
-pub(crate) use mesh::{mesh, quorum};
-pub(crate) use rebalance::rebalance;
-pub(crate) use secrets::{secret_history, secrets};
-pub(crate) use tasks::tasks;
-pub(crate) use top::tops;
+pub(crate) use self::mesh::{mesh, quorum};
+pub(crate) use self::rebalance::rebalance;
+pub(crate) use self::secrets::{secret_history, secrets};
+pub(crate) use self::tasks::tasks;
+pub(crate) use self::top::tops;
+use crate::ui::{Terminal, Ui};
 
 pub(crate) const NOW: Timestamp = Timestamp(1_795_262_400_000);
 

@@ -4,9 +4,7 @@
 //! After `mill up -p staging`, a pasted `mill down` would remove production (docs/reference/guarantees.md P16). Most hints are written
 //! by the cluster, which doesn't know the client's options. So they are added here, to each command between backticks.
 
-use clap::{ArgMatches, Command, CommandFactory as _};
-
-use super::Cli;
+use clap::{ArgMatches, Command};
 
 /// The ids and flags of the options that choose a cluster.
 const CLUSTER_OPTIONS: [(&str, &str); 3] =
@@ -40,6 +38,8 @@ pub struct Scope {
     environment: Vec<GivenOption>,
     /// The context of that environment, for commands that name their project themselves.
     pin: Option<GivenOption>,
+    /// Returns the definition of all commands, which says what options each takes.
+    program: Option<fn() -> Command>,
 }
 
 #[derive(Debug, Clone)]
@@ -52,9 +52,10 @@ struct GivenOption {
 
 impl Scope {
     /// The scope of a command without such options.
-    pub const NONE: Self = Self { cluster: vec![], files: vec![], environment: vec![], pin: None };
+    pub const NONE: Self =
+        Self { cluster: vec![], files: vec![], environment: vec![], pin: None, program: None };
 
-    pub(super) fn of(matches: &ArgMatches) -> Self {
+    pub(super) fn of(matches: &ArgMatches, program: fn() -> Command) -> Self {
         let given = |(id, flag): (&'static str, &'static str)| {
             let values = matches.try_get_raw(id).ok().flatten().into_iter().flatten();
             values.filter_map(move |value| {
@@ -70,6 +71,7 @@ impl Scope {
             files: FILE_OPTIONS.into_iter().flat_map(given).collect(),
             environment: ENVIRONMENT_OPTIONS.into_iter().flat_map(given).collect(),
             pin: None,
+            program: Some(program),
         }
     }
 
@@ -83,8 +85,8 @@ impl Scope {
     }
 
     /// Adds the file options that stand before a subcommand.
-    pub(super) fn add_files(&mut self, outer: &ArgMatches) {
-        self.files.splice(0..0, Self::of(outer).files);
+    pub(super) fn add_files(&mut self, outer: Self) {
+        self.files.splice(0..0, outer.files);
     }
 
     /// Returns a text whose commands act on the same cluster and project.
@@ -94,7 +96,7 @@ impl Scope {
         {
             return text.to_owned();
         }
-        let program = Cli::command();
+        let Some(program) = self.program.map(|define| define()) else { return text.to_owned() };
         let mut parts = text.split("`mill ");
         let mut qualified = parts.next().unwrap_or_default().to_owned();
         for part in parts {
@@ -157,8 +159,10 @@ mod tests {
     use std::fs;
     use std::path::Path;
 
+    use clap::CommandFactory as _;
+
     use super::*;
-    use crate::parse;
+    use crate::{Cli, parse};
 
     #[test]
     fn suggested_command_repeats_the_project_the_files_and_the_context() {

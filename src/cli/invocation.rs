@@ -7,14 +7,11 @@
 use std::path::PathBuf;
 
 use mill_api::Api;
-use mill_compose::{EnvironmentRequest, Environments, Request};
+use mill_compose::{EnvironmentRequest, Environments};
 use mill_model::ProjectName;
 
-use crate::compose::{ComposeFiles, Disk};
-use crate::config_file::FILE;
 use crate::connection::{Connection, ConnectionArgs};
 use crate::error::CliError;
-use crate::selection::Selection;
 use crate::shell::Shell;
 
 #[derive(Debug)]
@@ -56,17 +53,6 @@ impl Invocation {
         option.or(self.selection.project.as_ref())
     }
 
-    /// Returns the Compose project of the working directory, which needn't exist.
-    pub(crate) fn compose_files(&self) -> ComposeFiles {
-        let request = Request {
-            working_directory: self.shell.directory.clone(),
-            variables: self.shell.variables.clone(),
-            environment: self.selection.environment.clone(),
-            ..Request::default()
-        };
-        ComposeFiles { request, disk: Disk::default(), proposes_choices: false }
-    }
-
     /// Returns true if the working directory has a config file, which takes precedence over a Compose file.
     pub(crate) fn has_config_file(&self) -> bool {
         self.path(FILE).exists()
@@ -91,3 +77,14 @@ impl Invocation {
         Self::new(shell, ConnectionArgs::default(), Selection::default())
     }
 }
+
+#[derive(Debug, Default, Clone)]
+pub(crate) struct Selection {
+    pub(super) environment: Option<EnvironmentRequest>,
+    /// The project of that environment.
+    pub(super) project: Option<ProjectName>,
+    pub(super) environments: Environments,
+}
+
+/// Default name of a config file.
+pub(crate) const FILE: &str = "mill.kdl";

@@ -1,103 +1,66 @@
-//! The command line: one file per command.
+//! The command line.
+//!
+//! [`commands`] has one module per command, and none of them imports another. What several need is in the modules beside it.
 //!
 //! A command's `Args` doc is its help text. Answers go to stdout, all else to stderr; `--json` makes answers JSON. An
 //! error says what, why and what to do, and ends with one of [`exit::Exit`]'s codes.
 //!
 //! The commands that work on the machine of a node ([`NodeCommand`]) are only read here.
 
-mod actors;
-mod adopt;
-mod allocs;
 mod attach;
 mod attachments;
-mod backup;
-mod cert;
+mod changing_commands;
+mod cloud_provider;
+mod commands;
 mod complete;
-mod compose;
 mod config_file;
 mod connection;
 mod console;
-mod context;
 mod contexts;
-mod cp;
-mod dashboard;
-mod deploy;
+mod copy;
+mod deploy_report;
 mod dispatch;
-mod dns;
-pub mod doctor;
-mod down;
-mod drain;
-mod env;
 mod error;
 pub mod escape;
-mod events;
 mod exec;
 mod exit;
 mod follow;
+mod forwarding;
+mod grace;
 mod hints;
-mod history;
 mod image;
-mod init;
-mod inspect;
 mod invocation;
-mod join;
-mod kill;
-mod label;
 mod leading_options;
-mod login;
+mod logins;
 mod logs;
 mod machines;
-mod maintenance;
 mod man;
-mod mesh;
+mod membership;
+mod name_args;
 mod names;
 mod node;
 mod node_args;
 mod node_commands;
-mod nodes;
-mod notify;
 mod overview;
-mod plan;
-mod port_forward;
+mod own_version;
+mod preview_check;
 mod project;
-mod promote;
-mod provider;
-mod ps;
 mod readiness;
-mod rebalance;
-mod recover;
-mod registry;
 mod remote;
-mod restart;
-mod rollback;
-mod routes;
-mod run;
+mod render;
 mod run_target;
-mod scale;
 mod screen;
-mod secret;
 mod secret_input;
 mod selection;
-mod services;
-mod settings;
 mod shell;
-mod ship;
-mod spawn;
-mod status;
-mod stop;
-mod target_line;
+mod style;
+mod tasks;
 mod text_file;
-mod token;
-mod top;
 pub mod ui;
-mod undeploy;
 mod unknown_command;
-mod unseal;
-mod up;
 mod usage_errors;
-mod version;
-mod volume;
-mod why;
+mod variables;
+mod volumes;
 mod workload;
 
 #[cfg(test)]
@@ -113,21 +76,27 @@ use std::ffi::OsString;
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use futures::future::LocalBoxFuture;
-use mill_model::DeployId;
 
-pub use backup::{BackupSettings, is_backup, write_scheduled as write_backup};
-pub use complete::{SupportedShell, answer as complete};
-pub use error::CliError;
-pub use exit::Exit;
-use invocation::Invocation;
-pub use machines::set_release_url;
-pub use man::pages as man_pages;
-pub use node_args::{CONFIG_FILE, NodeArgs, SOCKET};
-pub use node_commands::{CleanArgs, DaemonArgs, DevArgs, NodeCommand, PackageArgs, PlaneArgs};
-pub use shell::Shell;
-pub use text_file::read_text;
-use usage_errors::{tell, with_own_exit_code};
-pub use version::set_version;
+pub use self::commands::backup::{BackupSettings, is_backup, write_scheduled as write_backup};
+pub use self::commands::doctor;
+use self::commands::{
+    actors, adopt, allocs, backup, cert, compose, context, cp, dashboard, deploy, dns, down, drain, env,
+    events, history, init, inspect, join, kill, login, maintenance, mesh, nodes, notify, plan, port_forward,
+    promote, provider, ps, rebalance, recover, registry, restart, rollback, routes, run, scale, secret,
+    services, settings, ship, spawn, status, stop, token, top, undeploy, unseal, up, version, volume, why,
+};
+pub use self::complete::{SupportedShell, answer as complete};
+pub use self::error::CliError;
+pub use self::exit::Exit;
+use self::invocation::Invocation;
+pub use self::machines::set_release_url;
+pub use self::man::pages as man_pages;
+pub use self::node_args::{CONFIG_FILE, NodeArgs, SOCKET};
+pub use self::node_commands::{CleanArgs, DaemonArgs, DevArgs, NodeCommand, PackageArgs, PlaneArgs};
+pub use self::own_version::set_version;
+pub use self::shell::Shell;
+pub use self::text_file::read_text;
+use self::usage_errors::{tell, with_own_exit_code};
 
 /// Name of the program.
 const PROGRAM: &str = "mill";
@@ -136,7 +105,7 @@ const PROGRAM: &str = "mill";
 #[derive(Debug, Parser)]
 #[command(
     name = PROGRAM,
-    version = crate::version::own(),
+    version = crate::own_version::own(),
     max_term_width = 100,
     after_help = exit::HELP,
     subcommand_required = true,
@@ -175,7 +144,7 @@ enum Command {
     #[command(alias = "volumes")]
     Volume(Box<volume::VolumeArgs>),
     #[command(alias = "images")]
-    Image(image::ImageArgs),
+    Image(commands::image::ImageArgs),
     #[command(alias = "route")]
     Routes(routes::RoutesArgs),
     Dns(dns::DnsArgs),
@@ -206,14 +175,14 @@ enum Command {
     #[command(alias = "explain")]
     Why(why::WhyArgs),
     #[command(alias = "log")]
-    Logs(logs::LogsArgs),
+    Logs(commands::logs::LogsArgs),
     Events(events::EventsArgs),
-    Exec(exec::ExecArgs),
-    Debug(exec::DebugArgs),
+    Exec(commands::exec::ExecArgs),
+    Debug(commands::exec::DebugArgs),
     PortForward(port_forward::PortForwardArgs),
     Cp(cp::CpArgs),
     Top(top::TopArgs),
-    Console(console::ConsoleArgs),
+    Console(commands::console::ConsoleArgs),
     Ui(dashboard::DashboardArgs),
     Notify(Box<notify::NotifyArgs>),
     Ship(Box<ship::ShipArgs>),
@@ -293,9 +262,9 @@ fn parse(args: impl IntoIterator<Item: Into<OsString>>) -> Result<Client, clap::
     let matches = command.try_get_matches_from(&words)?;
     let innermost = std::iter::successors(Some(&matches), |outer| Some(outer.subcommand()?.1)).last();
     let json = innermost.is_some_and(|matches| matches!(matches.try_get_one("json"), Ok(Some(true))));
-    let mut scope = innermost.map(hints::Scope::of).unwrap_or_default();
+    let mut scope = innermost.map(|matches| hints::Scope::of(matches, Cli::command)).unwrap_or_default();
     if let Some(compose) = matches.subcommand_matches("compose") {
-        scope.add_files(compose);
+        scope.add_files(hints::Scope::of(compose, Cli::command));
     }
     let command = Box::new(Cli::from_arg_matches(&matches)?.command);
     Ok(Client { command, json, scope, line: Box::new(selection::CommandLine { words, matches }) })
@@ -341,14 +310,14 @@ impl Client {
         ui.data_terminal.scope = scope.clone();
         ui.talk_terminal.scope = scope;
 
-        Box::pin(env::preview::check(&self.line, &invocation)).await.map_err(own_exit_code)?;
-        target_line::begin(ui, &invocation, &self.line)?;
+        Box::pin(preview_check::check(&self.line, &invocation)).await.map_err(own_exit_code)?;
+        changing_commands::begin(ui, &invocation, &self.line)?;
         Box::pin(dispatch::run(ui, &invocation, &self.command)).await
     }
 
     fn resolve(&self, shell: Shell) -> Result<Invocation, CliError> {
         let connection = self.command.connection().cloned().unwrap_or_default();
-        let bare = Invocation::new(shell.clone(), connection.clone(), selection::Selection::default());
+        let bare = Invocation::new(shell.clone(), connection.clone(), invocation::Selection::default());
         Ok(Invocation::new(shell, connection, self.line.select(&bare)?))
     }
 }
@@ -383,10 +352,4 @@ pub fn say(text: &str) {
     let mut process = ui::Process::new(false);
     // If even this can't be written, there is no way left to report the failure.
     drop(process.ui().say(text));
-}
-
-/// `14` or `#14`
-fn parse_deploy(text: &str) -> Result<DeployId, String> {
-    let number = text.strip_prefix('#').unwrap_or(text);
-    number.parse().map(DeployId).map_err(|_| "expected a deploy number from `mill history`".to_owned())
 }

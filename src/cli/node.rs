@@ -2,16 +2,16 @@
 
 use clap::{Args, Subcommand};
 
-use super::connection::ConnectionArgs;
-use super::drain::{self, RemoveArgs};
-use super::error::CliError;
-use super::invocation::Invocation;
-use super::label::{self, LabelArgs};
-use super::machines::add::{self, AddArgs};
-use super::machines::reboot::{self, RebootArgs};
-use super::machines::upgrade::{self, UpgradeArgs};
-use super::nodes::{self, NodesArgs};
-use super::ui::Ui;
+use crate::commands::drain::{self, RemoveArgs};
+use crate::commands::label::{self, LabelArgs};
+use crate::commands::node_add::{self, AddArgs};
+use crate::commands::nodes::{self, NodesArgs};
+use crate::commands::reboot::{self, RebootArgs};
+use crate::commands::upgrade::{self, UpgradeArgs};
+use crate::connection::ConnectionArgs;
+use crate::error::CliError;
+use crate::invocation::Invocation;
+use crate::ui::Ui;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum MachineCommand {
@@ -58,7 +58,7 @@ pub(crate) async fn run(
 ) -> Result<(), CliError> {
     match command {
         MachineCommand::Node(group) => match &group.command {
-            NodeSubcommand::Add(args) => add::run(ui, invocation, args).await,
+            NodeSubcommand::Add(args) => node_add::run(ui, invocation, args).await,
             NodeSubcommand::Label(args) => label::run(ui, &invocation.api()?, args).await,
             NodeSubcommand::List(_) => nodes::run(ui, invocation).await,
             NodeSubcommand::Remove(args) => drain::remove(ui, invocation, args).await,

@@ -7,8 +7,8 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use super::doctor::DoctorArgs;
-use super::node_args::NodeArgs;
+use crate::commands::doctor::DoctorArgs;
+use crate::node_args::NodeArgs;
 
 #[derive(Debug)]
 pub enum NodeCommand {

@@ -7,10 +7,10 @@ use mill_config::Source;
 use mill_config::authoring::likeness;
 use mill_model::{ImageRef, ProjectName};
 
-use super::config_file::{FILE, ProjectHere};
-use super::error::CliError;
-use super::exit::Exit;
-use super::invocation::Invocation;
+use crate::config_file::{ComposeFiles, ProjectHere};
+use crate::error::CliError;
+use crate::exit::Exit;
+use crate::invocation::{FILE, Invocation};
 
 /// The project of the working directory, as far as it concerns one name.
 #[derive(Debug)]
@@ -23,7 +23,7 @@ pub(super) struct LocalProject {
 
 impl LocalProject {
     pub(super) fn read(invocation: &Invocation, typed: &str) -> Self {
-        let mut files = invocation.compose_files();
+        let mut files = ComposeFiles::here(invocation);
         let is_meant = |name: &str| likeness(name) == likeness(typed);
         let mentions =
             |text: &str| text.split(|c: char| !c.is_alphanumeric() && !"-_.".contains(c)).any(is_meant);

@@ -6,8 +6,8 @@ use std::path::Path;
 
 use mill_config::EncodingError;
 
-use super::error::CliError;
-use super::ui::{Ui, hidden};
+use crate::error::CliError;
+use crate::ui::{Ui, hidden};
 
 /// Longest text that is taken: tokens and passwords have a few kilobytes at most.
 const BYTES_MAX: u64 = 64 << 10;

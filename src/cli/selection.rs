@@ -7,22 +7,14 @@ use clap::{ArgMatches, Command, CommandFactory as _};
 use mill_api::names::in_mill;
 use mill_compose::{EnvironmentRequest, Environments, Findings};
 use mill_config::Code;
-use mill_model::ProjectName;
 use mill_model::names::check_label;
 
-use super::Cli;
-use super::error::CliError;
-use super::hints::MACHINE_COMMANDS;
-use super::invocation::Invocation;
-use super::shell::Shell;
-
-#[derive(Debug, Default, Clone)]
-pub(super) struct Selection {
-    pub(super) environment: Option<EnvironmentRequest>,
-    /// The project of that environment.
-    pub(super) project: Option<ProjectName>,
-    pub(super) environments: Environments,
-}
+use crate::Cli;
+use crate::config_file::ComposeFiles;
+use crate::error::CliError;
+use crate::hints::MACHINE_COMMANDS;
+use crate::invocation::{Invocation, Selection};
+use crate::shell::Shell;
 
 /// A command line that was parsed.
 pub(super) struct CommandLine {
@@ -114,7 +106,7 @@ impl CommandLine {
         bare: &Invocation,
         asked: Option<EnvironmentRequest>,
     ) -> Result<Environments, CliError> {
-        let mut files = bare.compose_files();
+        let mut files = ComposeFiles::here(bare);
         let request = &mut files.request;
         if self.reads_files() {
             request.files = self.values("files").into_iter().map(PathBuf::from).collect();
@@ -157,7 +149,8 @@ impl CommandLine {
 /// Returns false for a config file, and for a pipe, which can be read only once.
 fn is_compose_file(path: &Path) -> bool {
     let is_yaml = path.extension().is_some_and(|ending| ending == "yaml" || ending == "yml");
-    path.is_file() && (is_yaml || super::read_text(path).is_ok_and(|text| mill_compose::is_compose(&text)))
+    path.is_file()
+        && (is_yaml || crate::text_file::read_text(path).is_ok_and(|text| mill_compose::is_compose(&text)))
 }
 
 fn may_select_cluster(findings: &Findings) -> bool {
@@ -175,6 +168,8 @@ fn may_pin_context(text: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use mill_model::ProjectName;
+
     use super::*;
     use crate::{leading_options, parse};
 

@@ -5,7 +5,8 @@ use std::ffi::OsString;
 use clap::CommandFactory as _;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
-use super::{Cli, CliError, Exit, attach, compose, report, unknown_command};
+use crate::commands::compose;
+use crate::{Cli, CliError, Exit, attach, report, unknown_command};
 
 /// Says what is wrong with a line, or the help that it asks for.
 pub(super) fn tell(wrong: &clap::Error, args: &[OsString]) -> Exit {

@@ -4,6 +4,7 @@ use std::num::NonZeroU32;
 use std::path::Path;
 
 use mill_api::allocs::{Alloc, AllocQuery, WorkloadKind};
+use mill_api::inspect::Inspected;
 use mill_api::names::{NameError, NameIndex, Target};
 use mill_api::projects::Project;
 use mill_api::services::Service;
@@ -12,10 +13,20 @@ use mill_config::authoring::likeness;
 use mill_model::compose::ProjectOrigin;
 use mill_model::{AllocId, Phase, ProjectName, ProjectSpec, Workload, WorkloadName};
 
-use super::config_file::{FILE, ProjectHere, SourceArgs, spec_here};
-use super::error::CliError;
-use super::exit::Exit;
-use super::invocation::Invocation;
+use crate::config_file::{ProjectHere, SourceArgs, spec_here};
+use crate::error::CliError;
+use crate::exit::Exit;
+use crate::invocation::{FILE, Invocation};
+
+/// The containers of a project that are to be listed as Docker does, and the format of that list.
+pub(crate) struct ContainerQuery {
+    pub(crate) project: ProjectName,
+    /// Empty for all services.
+    pub(crate) services: Vec<String>,
+    pub(crate) all: bool,
+    pub(crate) quiet: bool,
+    pub(crate) format: Option<String>,
+}
 
 /// The service or task called `name`, also if only ended allocs are left of it.
 pub(crate) async fn find(api: &Api, invocation: &Invocation, name: &str) -> Result<Workload, CliError> {
@@ -249,6 +260,19 @@ impl From<NameError> for CliError {
             cli = cli.because(reason);
         }
         cli
+    }
+}
+
+/// Returns the project's config in the cluster. `None` if it isn't deployed.
+pub(crate) async fn deployed_spec(api: &Api, project: &ProjectName) -> Result<Option<ProjectSpec>, CliError> {
+    match api.inspect(&format!("project:{project}")).await {
+        // The cluster also accepts the beginning of another project's name.
+        Ok(Inspected::Project { spec, .. }) => Ok(Some(*spec).filter(|spec| spec.name == *project)),
+        Err(ClientError::Refused(refusal)) if matches!(refusal.code, Code::NotFound | Code::Ambiguous) => {
+            Ok(None)
+        }
+        Ok(_) => Ok(None),
+        Err(error) => Err(error.into()),
     }
 }
 

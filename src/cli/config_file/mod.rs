@@ -2,6 +2,8 @@
 //!
 //! The cluster checks the request again, and by more rules: it knows its nodes and its other projects.
 
+pub(crate) mod compose;
+pub(crate) mod disk;
 mod grants;
 mod kdl;
 mod ports;
@@ -23,16 +25,14 @@ use mill_config::{Code, ValidConfig};
 use mill_model::choices::ServicePort;
 use mill_model::{ImageRef, ProjectName, ProjectSpec, WorkloadName};
 
+pub(crate) use self::compose::{ComposeFiles, ComposeProject, find_service};
+pub(crate) use self::disk::Disk;
 pub(crate) use self::pull::{Pull, PullPolicy, adopted_tag};
 pub(crate) use self::source::{ComposeChanges, Format, ProjectSpelling, SourceArgs};
-use super::compose::{ComposeFiles, ComposeProject};
-use super::error::{CliError, draw};
-use super::exit::Exit;
-use super::invocation::Invocation;
-use super::ui::Ui;
-
-/// Default name of a config file.
-pub(crate) const FILE: &str = "mill.kdl";
+use crate::error::{CliError, draw};
+use crate::exit::Exit;
+use crate::invocation::{FILE, Invocation};
+use crate::ui::Ui;
 
 /// Options for the files, and for values that replace those in them.
 #[derive(Debug, Clone, Default, Args)]

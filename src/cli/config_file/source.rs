@@ -8,11 +8,10 @@ use mill_compose::{DockerSocket, FILE_NAMES, Model, is_compose};
 use mill_model::ProjectName;
 use mill_model::names::VolumeName;
 
-use super::FILE;
+use super::ComposeFiles;
 use super::kdl::ConfigText;
-use crate::compose::ComposeFiles;
 use crate::error::CliError;
-use crate::invocation::Invocation;
+use crate::invocation::{FILE, Invocation};
 use crate::names::{parse_long_project, parse_project};
 
 /// Options that name a project's files.
@@ -220,7 +219,7 @@ impl SourceArgs {
 
     /// The Compose files with these options, which needn't exist.
     pub(crate) fn compose(&self, invocation: &Invocation) -> ComposeFiles {
-        let mut files = invocation.compose_files();
+        let mut files = ComposeFiles::here(invocation);
         files.request.files.clone_from(&self.files);
         files.request.env_files.clone_from(&self.env_files);
         files.request.profiles.clone_from(&self.profiles);

@@ -15,40 +15,20 @@ mod tests;
 
 use std::io::{self, IsTerminal as _};
 
-use clap::{Args, ValueEnum};
-pub(super) use draw::line;
+use clap::ValueEnum;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use mill_api::Api;
-use mill_model::{NodeName, Timings};
-pub(super) use pages::View;
+use mill_model::Timings;
 use ratatui::DefaultTerminal;
 use ratatui::crossterm::event::Event;
-use state::{Console, Effect};
 use tokio::time::{Instant, sleep_until};
 
-use super::connection::ConnectionArgs;
-use super::error::CliError;
-use super::screen::{read_events, take_over, told_to_end};
-use super::ui::{Terminal, Ui};
-
-/// Open the interactive terminal dashboard
-///
-/// Shows problems, services, deploys, logs, nodes, volumes, routes, events and actors. Number keys switch pages, Enter
-/// opens a row, `/` searches, `?` lists all keys and `q` quits. Scaling, restarting, promoting and rolling back
-/// require confirmation. `mill ui` shows the same information in a browser.
-#[derive(Debug, Args)]
-pub(crate) struct ConsoleArgs {
-    /// Page to open
-    #[arg(value_enum, default_value_t)]
-    page: Tab,
-
-    /// Node whose actors to show (default: the connected node)
-    #[arg(long, value_name = "NODE")]
-    node: Option<NodeName>,
-
-    #[command(flatten)]
-    pub(crate) reach: ConnectionArgs,
-}
+pub(super) use self::draw::line;
+pub(super) use self::pages::View;
+use self::state::{Console, Effect};
+use crate::error::CliError;
+use crate::screen::{read_events, take_over, told_to_end};
+use crate::ui::{Terminal, Ui};
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum Tab {
@@ -61,17 +41,6 @@ pub(super) enum Tab {
     Routes,
     Events,
     Actors,
-}
-
-pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &ConsoleArgs) -> Result<(), CliError> {
-    if !has_terminal(ui) {
-        return Err(CliError::usage("the console needs a terminal, and has no JSON output")
-            .because("it reads keys and draws on the whole screen")
-            .hint("over ssh, add `-t`; in a script, use `mill status --json`"));
-    }
-    let Some(node) = args.node.clone() else { return show(ui, api, View::of(args.page)).await };
-    let node = api.clone().of_node(node).actors().await?.node;
-    show(ui, api, View::Actors(Some(node))).await
 }
 
 pub(super) fn has_terminal(ui: &Ui<'_>) -> bool {

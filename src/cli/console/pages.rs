@@ -20,8 +20,8 @@ use tokio::time::sleep;
 use super::Tab;
 use crate::error::CliError;
 use crate::project::rollback;
+use crate::render::{self, volumes};
 use crate::ui::{Colour, Terminal, printable};
-use crate::{actors, allocs, events, history, inspect, nodes, routes, services, volume, why};
 
 /// Lines of earlier output with which a page of logs begins.
 const EARLIER_LINES: u64 = 500;
@@ -101,7 +101,7 @@ pub(super) enum Action {
 type Updates<'a> = Pin<Box<dyn FusedStream<Item = Update> + 'a>>;
 
 impl View {
-    pub(super) const fn of(tab: Tab) -> Self {
+    pub(crate) const fn of(tab: Tab) -> Self {
         if matches!(tab, Tab::Actors) { Self::Actors(None) } else { Self::List(tab) }
     }
 
@@ -207,7 +207,7 @@ pub(super) fn updates<'a>(api: &'a Api, view: &View, terminal: Terminal) -> Upda
     match view.clone() {
         View::List(Tab::Problems) => Box::pin(stream::empty()),
         View::List(Tab::Events) => follow(api.follow_events(None), move |event: &Event| {
-            let kind = terminal.paint(events::colour(event), &event.kind);
+            let kind = terminal.paint(render::events::colour(event), &event.kind);
             format!("{} {kind} {}", terminal.paint(Colour::Grey, &clock(event.at)), printable(&event.message))
         }),
         View::Logs(name) => {
@@ -261,14 +261,15 @@ async fn load(api: &Api, view: View, terminal: &Terminal) -> Result<Page, Client
             let all = api.services().await?;
             let items = all.iter().map(|service| Some(Item::Service(service.workload.clone())));
             Page::of_table(
-                &services::render(&all, terminal),
+                &render::services::render(&all, terminal),
                 items,
                 "No services yet: `mill up` deploys some.",
             )
         }
         View::List(Tab::Deploys) => {
             let all = api.call(projects::LATEST, &(), &()).await?;
-            let text = history::table(all.iter().map(|it| (it.project.as_str(), &it.entry)), terminal);
+            let text =
+                render::history::table(all.iter().map(|it| (it.project.as_str(), &it.entry)), terminal);
             Page::of_table(
                 &text,
                 all.iter().map(|it| Some(Item::Deploy(it.project.clone(), it.entry.id))),
@@ -279,7 +280,7 @@ async fn load(api: &Api, view: View, terminal: &Terminal) -> Result<Page, Client
         View::List(Tab::Nodes) => {
             let all = api.nodes().await?;
             Page::of_table(
-                &nodes::render(&all, terminal),
+                &render::nodes::render(&all, terminal),
                 all.into_iter().map(|node| Some(Item::Node(node.name))),
                 "",
             )
@@ -289,13 +290,14 @@ async fn load(api: &Api, view: View, terminal: &Terminal) -> Result<Page, Client
             let user = |it: &mill_api::volumes::Volume| {
                 Some(Item::Service(Workload { project: it.project.clone(), name: it.used_by.clone()? }))
             };
-            Page::of_table(&volume::list(&all, terminal), all.iter().map(user), "No persistent volumes.")
+            Page::of_table(&volumes::list(&all, terminal), all.iter().map(user), "No persistent volumes.")
         }
         View::List(Tab::Routes) => {
             let (all, ports) = tokio::try_join!(api.routes(), api.ports())?;
             let of_routes = all.iter().map(|route| Some(Item::Service(route.service.clone())));
             let of_ports = ports.iter().map(|port| Some(Item::Service(port.service.clone())));
-            let (sites, open) = (routes::list(&all, terminal), routes::list_ports(&ports, terminal));
+            let (sites, open) =
+                (render::routes::list(&all, terminal), render::routes::list_ports(&ports, terminal));
             match (all.is_empty(), ports.is_empty()) {
                 (true, _) => Page::of_table(&open, of_ports, "No routes and no published ports."),
                 (false, true) => Page::of_table(&sites, of_routes, ""),
@@ -310,7 +312,7 @@ async fn load(api: &Api, view: View, terminal: &Terminal) -> Result<Page, Client
             let trees = node.into_iter().fold(api.clone(), Api::of_node).actors().await?;
             let all = std::iter::once(&trees.daemon).chain(&trees.plane).flat_map(flatten);
             let items = all.map(|actor| Some(Item::Actor(trees.node.clone(), actor.path.clone())));
-            Page::of_table(&actors::render(&trees, false, terminal), items, "")
+            Page::of_table(&render::actors::render(&trees, false, terminal), items, "")
         }
         View::Detail(item) => detail(api, item, terminal).await?,
         // The others aren't fetched this way.
@@ -319,12 +321,13 @@ async fn load(api: &Api, view: View, terminal: &Terminal) -> Result<Page, Client
 }
 
 async fn detail(api: &Api, item: Item, terminal: &Terminal) -> Result<Page, ClientError> {
-    let inspect =
-        async |name: String| Ok(Page::of_text(&inspect::render(&api.inspect(&name).await?, terminal)));
+    let inspect = async |name: String| {
+        Ok(Page::of_text(&render::inspect::render(&api.inspect(&name).await?, terminal)))
+    };
     match item {
         Item::Service(service) => {
             let why = api.why(&service).await?;
-            let mut page = Page::of_text(&why::render(&why, terminal));
+            let mut page = Page::of_text(&render::why::render(&why, terminal));
             // The table of its allocs is the end.
             for (row, alloc) in page.rows.iter_mut().rev().zip(why.allocs.into_iter().rev()) {
                 row.item = Some(Item::Alloc(alloc.id));
@@ -334,7 +337,7 @@ async fn detail(api: &Api, item: Item, terminal: &Terminal) -> Result<Page, Clie
         Item::Node(node) => {
             let mut all = api.allocs(&AllocQuery::default()).await?;
             all.retain(|alloc| alloc.node == node);
-            let text = allocs::render(&all, terminal);
+            let text = render::allocs::render(&all, terminal);
             Ok(Page::of_table(
                 &text,
                 all.into_iter().map(|alloc| Some(Item::Alloc(alloc.id))),
@@ -344,8 +347,8 @@ async fn detail(api: &Api, item: Item, terminal: &Terminal) -> Result<Page, Clie
         Item::Alloc(alloc) => inspect(format!("alloc:{alloc}")).await,
         Item::Deploy(_, deploy) => match api.call(DIFF, &deploy, &()).await {
             Ok(diff) => {
-                let steps = inspect::render(&api.inspect(&format!("#{deploy}")).await?, terminal);
-                let text = format!("{}\n{steps}", history::render_diff(&diff, terminal));
+                let steps = render::inspect::render(&api.inspect(&format!("#{deploy}")).await?, terminal);
+                let text = format!("{}\n{steps}", render::history::render_diff(&diff, terminal));
                 Ok(Page::of_text(&text).with_deploys(&[diff.deploy]))
             }
             // A node of an earlier version has no diff.

@@ -10,7 +10,7 @@ use mill_compose::{ConvertOptions, Request};
 use pulldown_cmark::{CodeBlockKind, Event, Options, Parser, Tag, TagEnd};
 
 use super::anchor;
-use crate::compose::Disk;
+use crate::config_file::Disk;
 use crate::{Cli, leading_options, parse};
 
 #[derive(Default)]

@@ -6,7 +6,6 @@ pub(super) mod terminal;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::num::NonZeroU32;
 
 use bytes::Bytes;
 use clap::Args;
@@ -17,53 +16,16 @@ use mill_local::signal::{Signal, SignalKind, signal};
 use mill_model::AllocId;
 use mill_model::limits::{EXEC_CHUNK_BYTES, EXEC_WINDOW_BYTES};
 
-use super::connection::ConnectionArgs;
-use super::error::CliError;
-use super::exit::Exit;
-use super::invocation::Invocation;
-use super::names::ProjectOption;
-use super::ui::Ui;
-use super::workload;
-use pump::{Input, Output};
-
-/// Run a command in a running container
-///
-/// The command runs with the container's user and environment. On a terminal, it gets a TTY and receives Ctrl-C.
-/// Otherwise stdin, stdout and stderr are passed through unchanged. `mill exec` returns the command's exit code. If
-/// `mill exec` is terminated, so is the command.
-#[derive(Debug, Args)]
-#[command(
-    mut_arg("environment", crate::connection::long_environment),
-    after_help = "Examples:\n  mill exec web-7k2f -- sh\n  mill exec db -- pg_dump -U postgres shop > shop.sql\n  tar c conf | mill exec web -- tar x -C /etc"
-)]
-pub(crate) struct ExecArgs {
-    /// An alloc (`web-7k2f`), or a service that runs one replica (`web`, `shop/web`)
-    name: String,
-
-    /// Command and arguments. The command is a path, or a name in the image's PATH
-    #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]
-    command: Vec<String>,
-
-    #[command(flatten)]
-    options: ExecOptions,
-
-    /// Replica to use if the service has several, counted from 1
-    #[arg(long, value_name = "N")]
-    index: Option<NonZeroU32>,
-
-    #[command(flatten)]
-    project: ProjectOption,
-
-    #[command(flatten)]
-    pub(crate) reach: ConnectionArgs,
-}
+use self::pump::{Input, Output};
+use crate::error::CliError;
+use crate::exit::Exit;
 
 /// Options for the command that is run.
 #[derive(Debug, Clone, Args)]
 pub(super) struct ExecOptions {
     /// Allocate a TTY even when not run from a terminal
     #[arg(short, long, conflicts_with = "no_tty")]
-    tty: bool,
+    pub(crate) tty: bool,
 
     /// Don't allocate a TTY
     #[arg(short = 'T', long, alias = "no-TTY")]
@@ -75,7 +37,7 @@ pub(super) struct ExecOptions {
 
     /// Don't forward stdin
     #[arg(short = 'n', long)]
-    no_input: bool,
+    pub(crate) no_input: bool,
 
     /// User to run as: `user` or `user:group`, by name or ID
     #[arg(short, long, value_name = "USER")]
@@ -97,38 +59,6 @@ pub(super) fn variables(written: &[String]) -> BTreeMap<String, String> {
         None => Some((text.clone(), std::env::var(text).ok()?)),
     };
     written.iter().filter_map(variable).collect()
-}
-
-/// Open a debug shell in a container, even if its image has no shell
-///
-/// Appends the node's BusyBox tools (sh, ps, netstat, wget, nslookup, vi and many more) to PATH until the shell exits.
-/// The shell runs as the container's user and shares its processes, files, environment and network. The container isn't
-/// restarted.
-#[derive(Debug, Args)]
-pub(crate) struct DebugArgs {
-    /// An alloc (`web-7k2f`), or a service (`web`, `shop/web`) for any of its replicas
-    name: String,
-
-    /// Command and arguments to run instead of the shell
-    #[arg(trailing_var_arg = true, allow_hyphen_values = true, default_value = "sh")]
-    command: Vec<String>,
-
-    #[command(flatten)]
-    project: ProjectOption,
-
-    #[command(flatten)]
-    pub(crate) reach: ConnectionArgs,
-}
-
-pub(crate) async fn run(invocation: &Invocation, args: &ExecArgs) -> Result<(), CliError> {
-    let api = &invocation.api()?;
-    let mut name = args.project.qualify(api, invocation, &args.name).await?;
-    if args.index.is_some() {
-        name = workload::replica(api, &workload::find(api, invocation, &name).await?, args.index)
-            .await?
-            .to_string();
-    }
-    run_in(api, &name, &args.command, &args.options).await
 }
 
 pub(super) async fn run_in(
@@ -181,22 +111,6 @@ pub(super) async fn start_in(
     }
 }
 
-pub(crate) async fn debug(
-    ui: &mut Ui<'_>,
-    invocation: &Invocation,
-    args: &DebugArgs,
-) -> Result<(), CliError> {
-    let api = &invocation.api()?;
-    let (terminal, signals) = (terminal::is_one().then(terminal::size), Signals::hook()?);
-    let mut exec = api.debug(&args.project.qualify(api, invocation, &args.name).await?).await?;
-    exec.ask(&ExecAsk::Begin { command: args.command.clone(), terminal }).await?;
-    let alloc = began(&mut exec).await?;
-    if alloc.as_str() != args.name {
-        ui.say(&format!("in {alloc}"))?;
-    }
-    follow(Following::new(exec, false, terminal.is_some()), signals).await
-}
-
 /// Waits for the server's first message, which names the alloc.
 pub(super) async fn began(exec: &mut Exec) -> Result<AllocId, CliError> {
     match exec.next().await? {
@@ -206,7 +120,7 @@ pub(super) async fn began(exec: &mut Exec) -> Result<AllocId, CliError> {
     }
 }
 
-async fn follow(following: Following, signals: Signals) -> Result<(), CliError> {
+pub(crate) async fn follow(following: Following, signals: Signals) -> Result<(), CliError> {
     // From here on every way out goes through its end, which puts the terminal back.
     let raw = following.has_terminal.then(terminal::enter_raw_mode);
     let code = following.follow(signals).await;
@@ -232,7 +146,7 @@ fn misunderstood() -> CliError {
 }
 
 /// Signals that this process may receive while the program runs.
-struct Signals {
+pub(crate) struct Signals {
     resized: Signal,
     interrupt: Signal,
     quit: Signal,
@@ -249,7 +163,7 @@ enum ExecSignal {
 }
 
 impl Signals {
-    fn hook() -> Result<Self, CliError> {
+    pub(crate) fn hook() -> Result<Self, CliError> {
         let hook = |kind| {
             signal(kind).map_err(|error| {
                 CliError::new(Exit::Failed, "failed to install signal handlers").source(&error)
@@ -277,7 +191,7 @@ impl Signals {
 }
 
 /// A program, and the streams that are passed on.
-struct Following {
+pub(crate) struct Following {
     exec: Exec,
     input: Option<Input>,
     output: Output,
@@ -291,7 +205,7 @@ struct Following {
 }
 
 impl Following {
-    fn new(exec: Exec, no_input: bool, has_terminal: bool) -> Self {
+    pub(crate) fn new(exec: Exec, no_input: bool, has_terminal: bool) -> Self {
         let input = if no_input { Input::none() } else { Input::begin() };
         Self {
             exec,
@@ -382,37 +296,9 @@ async fn next(input: &mut Option<Input>) -> Option<Bytes> {
 
 #[cfg(test)]
 mod tests {
-    use clap::Parser as _;
-    use mill_api::{ApiError, Code};
-
     use super::*;
-    use crate::{Cli, Command};
 
-    fn read(line: &str) -> ExecArgs {
-        match Cli::try_parse_from(line.split(' ')).unwrap().command {
-            Command::Exec(args) => args,
-            other => panic!("{other:?}"),
-        }
-    }
-
-    #[test]
-    fn what_follows_the_program_is_the_programs_own() {
-        for (line, command, tty) in [
-            ("mill exec web -- sh -c x", "sh -c x", false),
-            ("mill exec web sh -c x", "sh -c x", false),
-            ("mill exec -it web sh", "sh", true),
-            ("mill exec web ls --json -n", "ls --json -n", false),
-            ("mill exec --tty web -- -odd --", "-odd --", true),
-        ] {
-            let args = read(line);
-            assert_eq!(
-                (args.command.join(" ").as_str(), args.options.tty, args.name.as_str()),
-                (command, tty, "web")
-            );
-            assert!(!args.reach.json && !args.options.no_input, "{line}");
-        }
-        assert!(Cli::try_parse_from(["mill", "exec", "web"]).is_err());
-    }
+    use mill_api::{ApiError, Code};
 
     #[test]
     fn a_program_that_is_missing_ends_as_in_a_shell_and_says_why() {

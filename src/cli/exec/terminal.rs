@@ -11,7 +11,7 @@ pub(crate) fn is_one() -> bool {
 }
 
 /// Its size, or the usual one.
-pub(super) fn size() -> TerminalSize {
+pub(crate) fn size() -> TerminalSize {
     let size = terminal::size(Stream::Stdout).or_else(|| terminal::size(Stream::Stdin));
     let Size { columns, rows } = size.unwrap_or(Size::USUAL);
     TerminalSize { columns, rows }

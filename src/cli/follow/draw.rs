@@ -11,8 +11,10 @@ use crate::ui::{Colour, Terminal, duration, percent_of, printable, transfer};
 
 /// Cells of a full bar.
 const BAR_CELLS: u64 = 12;
+
 /// Columns of a line between its verb and its time. A longer text pushes the time to the right.
 const SUBJECT_COLUMNS: usize = 32;
+
 /// Rows that are drawn at once; the rest is counted. More than fit on a screen flicker.
 const DRAWN_MAX: usize = 16;
 

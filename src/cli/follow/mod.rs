@@ -21,11 +21,11 @@ use mill_api::progress::{Progress, Step};
 use mill_model::Timestamp;
 use tokio::time::Instant;
 
-use super::error::CliError;
-use super::exit::Exit;
-use super::ui::{Terminal, Ui};
-use board::{Board, Row};
-pub(crate) use draw::Live;
+use self::board::{Board, Row};
+pub(crate) use self::draw::Live;
+use crate::error::CliError;
+use crate::exit::Exit;
+use crate::ui::{Terminal, Ui};
 
 /// Interval for redrawing the times of open rows. Tenths of a second are shown.
 const DRAW_EVERY: Duration = Duration::from_millis(100);

@@ -6,7 +6,6 @@ use mill_api::images::{Image, Images};
 use mill_api::plan::{Change, Plan};
 use mill_compose::BuildPolicy;
 use mill_local::builder::{Builder, CHOICE, RemoteBuild};
-
 use mill_model::image::DEFAULT_TAG;
 use mill_model::pushed_image::CLUSTER_REGISTRY;
 use mill_model::{ImageRef, ProjectName, Workload};

@@ -14,7 +14,7 @@ use super::transfer::ATTEMPTS_MAX;
 use crate::error::CliError;
 
 /// An image's name in the cluster, and the node that receives it.
-pub(super) struct Destination {
+pub(crate) struct Destination {
     pub(super) api: Api,
     pub(super) repository: Workload,
     previous: Option<ImageRef>,
@@ -22,7 +22,7 @@ pub(super) struct Destination {
 
 impl Destination {
     /// Chooses a node with an earlier version, or with that of another environment: it has most of the layers.
-    pub(super) fn choose(api: &Api, known: &Images, repository: Workload) -> Self {
+    pub(crate) fn choose(api: &Api, known: &Images, repository: Workload) -> Self {
         let previous = most_similar(known, &repository);
         let node = previous.and_then(|image| image.nodes.first());
         let api = node.map_or_else(|| api.clone(), |node| api.clone().of_node(node.clone()));
@@ -34,7 +34,7 @@ impl Destination {
     }
 
     /// Exports the layers that the node lacks. `None` if a full export is needed, or is faster because the node has no layer.
-    pub(super) async fn export_missing(
+    pub(crate) async fn export_missing(
         &mut self,
         image: &BuilderImage,
     ) -> Result<Option<LocalImage>, CliError> {

@@ -124,7 +124,9 @@ services:
         let directory = tempfile::tempdir().unwrap();
         std::fs::create_dir(directory.path().join("src")).unwrap();
         std::fs::write(directory.path().join("compose.yaml"), FILE.replace("SYSTEM", system)).unwrap();
-        let files = crate::invocation::Invocation::in_directory(directory.path()).compose_files();
+        let files = crate::config_file::ComposeFiles::here(&crate::invocation::Invocation::in_directory(
+            directory.path(),
+        ));
         let (_, config, project) = files.prepare(true).unwrap();
         let mut builds = bases_first(&config.spec.name, &project.conversion.builds);
         builds.iter_mut().for_each(|planned| planned.is_sent = planned.build.name.as_str() == lacking);

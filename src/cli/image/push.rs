@@ -17,15 +17,15 @@ use crate::error::CliError;
 use crate::ui::{Ui, transfer};
 
 /// The upload of one image.
-pub(super) struct Upload<'a> {
-    pub(super) to: Destination,
-    pub(super) tag: &'a str,
+pub(crate) struct Upload<'a> {
+    pub(crate) to: Destination,
+    pub(crate) tag: &'a str,
     /// Digest of the files that the image was built from.
-    pub(super) source: Option<Digest>,
+    pub(crate) source: Option<Digest>,
 }
 
 impl Upload<'_> {
-    pub(super) async fn send(
+    pub(crate) async fn send(
         mut self,
         ui: &mut Ui<'_>,
         steps: &mut Steps,

@@ -8,7 +8,7 @@ pub(super) const SCRIPT: &str = include_str!("scripts/facts.sh");
 
 /// The output of the script.
 #[derive(Debug, Default)]
-pub(super) struct Facts(pub(super) String);
+pub(crate) struct Facts(pub(super) String);
 
 impl Facts {
     fn values<'a>(&'a self, key: &'a str) -> impl Iterator<Item = &'a str> {
@@ -20,7 +20,7 @@ impl Facts {
     }
 
     /// Differs for each machine and each boot. Clones of one image may share their host name and machine id.
-    pub(super) fn boot_id(&self) -> &str {
+    pub(crate) fn boot_id(&self) -> &str {
         self.value("boot")
     }
 
@@ -28,12 +28,12 @@ impl Facts {
         Glibc::parse(self.value("libc").strip_prefix("glibc ")?)
     }
 
-    pub(super) fn has_package(&self) -> bool {
+    pub(crate) fn has_package(&self) -> bool {
         !self.value("package").is_empty()
     }
 
     /// True while dpkg installs the package, and after it was interrupted.
-    pub(super) fn has_unfinished_package(&self) -> bool {
+    pub(crate) fn has_unfinished_package(&self) -> bool {
         !self.value("unfinished").is_empty()
     }
 
@@ -47,7 +47,7 @@ impl Facts {
         self.value("release") == "0.1"
     }
 
-    pub(super) fn has_systemd(&self) -> bool {
+    pub(crate) fn has_systemd(&self) -> bool {
         !self.value("systemd").is_empty()
     }
 

@@ -14,7 +14,7 @@ use crate::contexts::{self, Contexts};
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::ui::Ui;
-use crate::{connection, context, nodes, unseal};
+use crate::{connection, logins, membership, render};
 
 /// A cluster to form.
 pub(crate) struct NewCluster<'a> {
@@ -36,7 +36,7 @@ struct Answer {
 
 /// Forms the cluster and logs in. Returns a connection to it.
 pub(crate) async fn run(ui: &mut Ui<'_>, cluster: &NewCluster<'_>) -> Result<Api, CliError> {
-    cluster.context.map_or(Ok(()), context::check_name)?;
+    cluster.context.map_or(Ok(()), logins::check_name)?;
     // A login that can't be saved should fail before any machine is changed.
     Contexts::load(&contexts::path(&|name| std::env::var(name).ok())?)?;
     let mut candidates = setup::check(ui, cluster.hosts, cluster.identity()).await?;
@@ -72,7 +72,7 @@ async fn form(
     public_address::record(ui, candidates).await?;
     let login = login::log_in(candidates, token, cluster.context).await?;
     let answer = Answer { context: login.context, url: login.url, nodes: login.api.nodes().await?, shares };
-    ui.answer(&answer, |answer, terminal| nodes::render(&answer.nodes, terminal))?;
+    ui.answer(&answer, |answer, terminal| render::nodes::render(&answer.nodes, terminal))?;
     ui.say(&format!("logged in to {}; context `{}` is in use", answer.url, answer.context))?;
     if let Some(note) = connection::unheeded(&answer.context) {
         ui.say(&note)?;
@@ -122,8 +122,8 @@ async fn create(
     ui.say(&format!("{name}: created the cluster as {}", created.node))?;
     if !created.shares.is_empty() {
         // They are shown at once, since a later step may fail.
-        ui.say(unseal::shares(&created.shares).trim_end())?;
-        crate::init::warn_of_shares(ui, seal)?;
+        ui.say(membership::shares(&created.shares).trim_end())?;
+        membership::warn_of_shares(ui, seal)?;
     }
     first.status = Some(first.machine.mill(&["status"], Input::Nothing).await?);
     Ok((Some(created.admin_token), created.shares))

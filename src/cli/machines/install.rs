@@ -33,7 +33,7 @@ pub(crate) struct PackageArgs {
 }
 
 /// The packages for some machines.
-pub(super) struct Packages(BTreeMap<Platform, Package>);
+pub(crate) struct Packages(BTreeMap<Platform, Package>);
 
 /// Sets the location at which this program's release is published. Only the first call counts.
 pub fn set_release_url(url: &'static str) {
@@ -55,7 +55,7 @@ impl PackageArgs {
     }
 
     /// Gets the package for each of the machines, before any of them is changed.
-    pub(super) async fn fetch(&self, ui: &mut Ui<'_>, machines: &[&Machine]) -> Result<Packages, CliError> {
+    pub(crate) async fn fetch(&self, ui: &mut Ui<'_>, machines: &[&Machine]) -> Result<Packages, CliError> {
         if machines.is_empty() {
             return Ok(Packages(BTreeMap::new()));
         }
@@ -104,7 +104,7 @@ impl Packages {
     }
 
     /// Returns false if the machine had the package already.
-    pub(super) async fn install(&self, machine: &Machine) -> Result<bool, CliError> {
+    pub(crate) async fn install(&self, machine: &Machine) -> Result<bool, CliError> {
         let platform = platform_of(machine)?;
         let missing = || CliError::new(Exit::Failed, format!("there is no package for {}", machine.name()));
         let package = self.0.get(&platform).ok_or_else(missing)?;
@@ -115,7 +115,7 @@ impl Packages {
 }
 
 async fn pack_this_client(ui: &mut Ui<'_>, format: &str) -> Result<(Package, OwnPackage), CliError> {
-    ui.say(&format!("making the {format} package of this client, Mill {}", crate::version::own()))?;
+    ui.say(&format!("making the {format} package of this client, Mill {}", crate::own_version::own()))?;
     let (package, own) = package::of_this_program(format).await.map_err(|error| {
         CliError::new(Exit::Failed, "failed to make a package of this client")
             .source(&error)

@@ -63,7 +63,7 @@ pub(super) async fn log_in(
 }
 
 /// Returns the way to each member's machine.
-pub(super) async fn ssh_logins(members: &[Candidate]) -> BTreeMap<NodeName, SshLogin> {
+pub(crate) async fn ssh_logins(members: &[Candidate]) -> BTreeMap<NodeName, SshLogin> {
     let mut logins = BTreeMap::new();
     for member in members {
         if let Some(status) = &member.status {

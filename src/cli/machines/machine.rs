@@ -28,18 +28,18 @@ elif sudo -k -n true 2>/dev/null; then echo sudo
 else echo password
 fi"#;
 
-pub(super) struct Machine {
+pub(crate) struct Machine {
     session: Session,
-    pub(super) facts: Facts,
+    pub(crate) facts: Facts,
     /// Its own address on the SSH connection, if other nodes could use that.
     pub(super) address: Option<IpAddr>,
 }
 
 /// The output of `mill version --json`.
 #[derive(Deserialize)]
-pub(super) struct Versions {
+pub(crate) struct Versions {
     /// The version of the installed binary.
-    pub(super) client: String,
+    pub(crate) client: String,
     pub(super) server: DaemonVersion,
 }
 
@@ -99,7 +99,7 @@ impl Machine {
             .hint("log in as root, or as a user who may use sudo")
     }
 
-    pub(super) const fn name(&self) -> &Destination {
+    pub(crate) const fn name(&self) -> &Destination {
         self.session.destination()
     }
 
@@ -115,11 +115,11 @@ impl Machine {
         mill_local::host::resolve(&self.session.host_name().await).await
     }
 
-    pub(super) fn disconnect(&self) {
+    pub(crate) fn disconnect(&self) {
         self.session.disconnect();
     }
 
-    pub(super) async fn read_facts(&self) -> Result<Facts, CliError> {
+    pub(crate) async fn read_facts(&self) -> Result<Facts, CliError> {
         self.run("check the machine", facts::SCRIPT, &[], Input::Nothing).await.map(Facts)
     }
 
@@ -146,7 +146,7 @@ impl Machine {
     }
 
     /// Starts a reboot. The connection may end before the command does.
-    pub(super) async fn reboot(&self) -> Result<(), CliError> {
+    pub(crate) async fn reboot(&self) -> Result<(), CliError> {
         match self.session.run("systemctl --no-block reboot", &[], Input::Nothing).await {
             Ok(output) if !output.succeeded => Err(self.failed("reboot", &output)),
             Ok(_) | Err(SshError::Lost { .. }) => Ok(()),
@@ -170,12 +170,12 @@ impl Machine {
         })
     }
 
-    pub(super) async fn versions(&self) -> Result<Versions, CliError> {
+    pub(crate) async fn versions(&self) -> Result<Versions, CliError> {
         self.mill(&["version"], Input::Nothing).await
     }
 
     /// Returns `None` if the daemon runs, but hasn't completed `mill init` or `mill join`.
-    pub(super) async fn status(&self) -> Result<Option<Status>, CliError> {
+    pub(crate) async fn status(&self) -> Result<Option<Status>, CliError> {
         match self.mill(&["status"], Input::Nothing).await {
             Ok(status) => Ok(Some(status)),
             Err(error) if error.exit == Exit::Unreachable && self.facts.has_first_release() => Ok(None),

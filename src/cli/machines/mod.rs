@@ -5,27 +5,24 @@
 //! - **They keep no record of their progress.** Each step first looks at the machine or the cluster, so a command can be
 //!   repeated after any interruption.
 
-pub(crate) mod add;
-mod facts;
+pub(crate) mod facts;
 mod firewall;
 pub(crate) mod init;
-mod install;
-mod login;
-mod machine;
-mod public_address;
-pub(crate) mod reboot;
+pub(crate) mod install;
+pub(crate) mod login;
+pub(crate) mod machine;
+pub(crate) mod public_address;
 mod remote_mill;
-mod selection;
-mod setup;
-pub(crate) mod upgrade;
-mod wait;
+pub(crate) mod selection;
+pub(crate) mod setup;
+pub(crate) mod wait;
 
-pub use install::set_release_url;
 use mill_local::signal::{SignalKind, signal};
-pub(crate) use remote_mill::RemoteMill;
-pub(crate) use selection::SshArgs;
-pub(crate) use setup::SetupArgs;
 
+pub use self::install::set_release_url;
+pub(crate) use self::remote_mill::RemoteMill;
+pub(crate) use self::selection::SshArgs;
+pub(crate) use self::setup::SetupArgs;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::follow::interrupted;
@@ -50,6 +47,6 @@ async fn terminated() {
     };
 }
 
-fn join_names<T: ToString>(names: impl IntoIterator<Item = T>, separator: &str) -> String {
+pub(crate) fn join_names<T: ToString>(names: impl IntoIterator<Item = T>, separator: &str) -> String {
     names.into_iter().map(|name| name.to_string()).collect::<Vec<_>>().join(separator)
 }

@@ -18,7 +18,7 @@ use crate::ui::Ui;
 const SHARED: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(100, 64, 0, 0), 10);
 
 /// Labels the members that have no public address yet.
-pub(super) async fn record(ui: &mut Ui<'_>, members: &[Candidate]) -> Result<(), CliError> {
+pub(crate) async fn record(ui: &mut Ui<'_>, members: &[Candidate]) -> Result<(), CliError> {
     for Candidate { machine, status, .. } in members {
         let node =
             status.as_ref().and_then(|status| status.nodes.iter().find(|node| node.name == status.node));

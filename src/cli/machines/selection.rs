@@ -22,24 +22,24 @@ pub(crate) struct SshArgs {
 }
 
 /// A node and its machine.
-pub(super) struct Target {
-    pub(super) node: Node,
-    pub(super) machine: Machine,
+pub(crate) struct Target {
+    pub(crate) node: Node,
+    pub(crate) machine: Machine,
 }
 
-pub(super) const fn is_up(node: &Node) -> bool {
+pub(crate) const fn is_up(node: &Node) -> bool {
     matches!(node.state, NodeState::Ready | NodeState::Draining)
 }
 
 /// Returns a connection that knows all nodes, since each of them will be away for a moment.
-pub(super) async fn connect_to_cluster(invocation: &Invocation) -> Result<(Api, Status), CliError> {
+pub(crate) async fn connect_to_cluster(invocation: &Invocation) -> Result<(Api, Status), CliError> {
     let status = invocation.api()?.status().await?;
     invocation.connection().learn(&status.nodes);
     Ok((invocation.api()?, status))
 }
 
 /// Returns the named nodes, or all if none is named. Each must be up.
-pub(super) fn select<'a>(status: &'a Status, names: &[NodeName]) -> Result<Vec<&'a Node>, CliError> {
+pub(crate) fn select<'a>(status: &'a Status, names: &[NodeName]) -> Result<Vec<&'a Node>, CliError> {
     let all = || status.nodes.iter();
     if let Some(unknown) = names.iter().find(|name| all().all(|node| node.name != **name)) {
         return Err(CliError::new(Exit::Refused, format!("there is no node `{unknown}`"))
@@ -58,7 +58,7 @@ pub(super) fn select<'a>(status: &'a Status, names: &[NodeName]) -> Result<Vec<&
 }
 
 /// Logs in to the machine of each node, and makes sure that it is that node.
-pub(super) async fn log_in(
+pub(crate) async fn log_in(
     ui: &mut Ui<'_>,
     invocation: &Invocation,
     args: &SshArgs,
@@ -98,7 +98,7 @@ fn destination(node: &Node, saved: Option<&Destination>, args: &SshArgs) -> Resu
 }
 
 /// The leader comes last, so that it has to hand over only once.
-pub(super) fn put_leader_last(pending: &mut [Target], status: &Status) {
+pub(crate) fn put_leader_last(pending: &mut [Target], status: &Status) {
     pending.sort_by_key(|target| status.leader.as_ref() == Some(&target.node.name));
 }
 

@@ -26,7 +26,7 @@ use crate::ui::Ui;
 const PARALLEL_INSTALLS: usize = 4;
 
 /// A join token is revoked after its use. This bounds its life if the command is killed.
-pub(super) const JOIN_TOKEN_LIFE: Duration = Duration::from_secs(15 * 60);
+pub(crate) const JOIN_TOKEN_LIFE: Duration = Duration::from_secs(15 * 60);
 
 #[derive(Debug, Args)]
 pub(crate) struct SetupArgs {
@@ -43,10 +43,10 @@ pub(crate) struct SetupArgs {
 }
 
 /// A machine that is to be a node.
-pub(super) struct Candidate {
+pub(crate) struct Candidate {
     pub(super) machine: Machine,
     /// Its cluster, if it has one already.
-    pub(super) status: Option<Status>,
+    pub(crate) status: Option<Status>,
     needs_package: bool,
     /// The firewall rules that it is to get.
     rules: Vec<Rule>,
@@ -54,9 +54,9 @@ pub(super) struct Candidate {
 
 /// The name and the address that the command line gives to a single machine.
 #[derive(Clone, Copy)]
-pub(super) struct Identity<'a> {
-    pub(super) name: Option<&'a NodeName>,
-    pub(super) advertise: Option<IpAddr>,
+pub(crate) struct Identity<'a> {
+    pub(crate) name: Option<&'a NodeName>,
+    pub(crate) advertise: Option<IpAddr>,
 }
 
 impl SetupArgs {
@@ -66,7 +66,7 @@ impl SetupArgs {
 }
 
 /// Logs in to each machine and checks it. Nothing is changed.
-pub(super) async fn check(
+pub(crate) async fn check(
     ui: &mut Ui<'_>,
     hosts: &[Destination],
     identity: Identity<'_>,
@@ -107,7 +107,7 @@ fn needs_package(host: &Destination, facts: &Facts) -> Result<bool, CliError> {
 }
 
 /// Fails if one of the machines belongs to another cluster than that of `nodes`.
-pub(super) fn require_cluster(candidates: &[Candidate], nodes: &[Node]) -> Result<(), CliError> {
+pub(crate) fn require_cluster(candidates: &[Candidate], nodes: &[Node]) -> Result<(), CliError> {
     let is_foreign =
         |it: &&Candidate| it.status.as_ref().is_some_and(|status| !is_same_cluster(&status.nodes, nodes));
     let Some(foreign) = candidates.iter().find(is_foreign) else { return Ok(()) };
@@ -116,7 +116,7 @@ pub(super) fn require_cluster(candidates: &[Candidate], nodes: &[Node]) -> Resul
 }
 
 /// Asks once whether the machines' firewalls may get the rules that they lack.
-pub(super) fn offer_rules(
+pub(crate) fn offer_rules(
     ui: &mut Ui<'_>,
     candidates: &mut [Candidate],
     args: &SetupArgs,
@@ -154,7 +154,7 @@ pub(super) fn offer_rules(
 }
 
 /// Installs Mill and the firewall rules where they are missing.
-pub(super) async fn prepare(
+pub(crate) async fn prepare(
     ui: &mut Ui<'_>,
     candidates: &[Candidate],
     args: &SetupArgs,
@@ -212,15 +212,15 @@ impl Candidate {
 }
 
 /// The way into a cluster for some machines.
-pub(super) struct Invitation<'a> {
-    pub(super) token: &'a CreatedToken,
-    pub(super) identity: Identity<'a>,
+pub(crate) struct Invitation<'a> {
+    pub(crate) token: &'a CreatedToken,
+    pub(crate) identity: Identity<'a>,
     /// Further options for `mill join`.
-    pub(super) options: Vec<String>,
+    pub(crate) options: Vec<String>,
 }
 
 /// Joins the machines that aren't members of the cluster of `nodes`, one after the other.
-pub(super) async fn join(
+pub(crate) async fn join(
     ui: &mut Ui<'_>,
     candidates: &mut [Candidate],
     nodes: &[Node],

@@ -23,10 +23,10 @@ const MENTION_AFTER: Duration = Duration::from_secs(3);
 const HEALTHY_FOR: Duration = Duration::from_secs(5);
 
 /// The reason for which a state isn't reached yet, if any.
-pub(super) type Obstacle = Option<String>;
+pub(crate) type Obstacle = Option<String>;
 
 /// Polls until `check` finds no obstacle. An unreachable cluster or machine counts as one.
-pub(super) async fn until(
+pub(crate) async fn until(
     ui: &mut Ui<'_>,
     limit: Duration,
     mut check: impl AsyncFnMut() -> Result<Obstacle, CliError>,
@@ -55,7 +55,7 @@ pub(super) async fn until(
 }
 
 /// Waits until the cluster is as healthy as `before`, `also` finds nothing, and both stay so. Returns the new status.
-pub(super) async fn recovery(
+pub(crate) async fn recovery(
     ui: &mut Ui<'_>,
     api: &Api,
     before: &Status,
@@ -79,7 +79,7 @@ pub(super) async fn recovery(
 }
 
 /// Finds something that worked before and doesn't now. Earlier problems must not block maintenance.
-pub(super) fn regression(before: &Status, now: &Status) -> Obstacle {
+pub(crate) fn regression(before: &Status, now: &Status) -> Obstacle {
     if now.leader.is_none() {
         return Some("the cluster has no leader".to_owned());
     }

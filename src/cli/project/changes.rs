@@ -6,11 +6,11 @@ use mill_api::plan::{Warning, WarningCode};
 use mill_local::git::{self, Ancestry};
 use mill_model::Commit;
 
-use crate::compose::deployed_spec;
 use crate::config_file::Deployment;
 use crate::error::CliError;
 use crate::escape;
 use crate::ui::Ui;
+use crate::workload::deployed_spec;
 
 /// Changed fields that a service's line names.
 const FIELDS_SHOWN: usize = 12;

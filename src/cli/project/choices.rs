@@ -15,7 +15,7 @@ use crate::config_file::Deployment;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::ui::Ui;
-use crate::{env, escape, follow};
+use crate::{escape, follow, variables};
 
 /// Values that the summary shows, because they tell a file for development and can't be passwords.
 const SWITCHES: [&str; 9] = ["0", "1", "true", "false", "on", "off", "debug", "dev", "development"];
@@ -115,7 +115,7 @@ impl Proposal {
             }
             Ok(())
         };
-        env::stored::change(api, &deployment.spec.name, add).await
+        variables::change(api, &deployment.spec.name, add).await
     }
 
     fn summary(&self, deployment: &Deployment) -> [(&'static str, String); 7] {

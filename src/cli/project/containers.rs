@@ -175,7 +175,7 @@ async fn delete_anonymous_volumes(
         return Err(CliError::new(Exit::Refused, format!("{project} can't be deployed right now"))
             .hint("`mill plan` shows why; nothing was changed"));
     }
-    let spec = crate::compose::deployed_spec(api, project).await?;
+    let spec = crate::workload::deployed_spec(api, project).await?;
     let services: BTreeSet<_> = anonymous
         .values()
         .filter(|name| spec.as_ref().is_some_and(|it| it.service(name).is_some()))

@@ -11,12 +11,12 @@ use mill_model::names::VolumeName;
 use mill_model::text::short_id;
 use mill_model::{ProjectName, VolumeId};
 
-use crate::compose::deployed_spec;
 use crate::config_file::Deployment;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::ui::Ui;
-use crate::volume::{backups, create, transfer};
+use crate::volumes::{self, seeds};
+use crate::workload::deployed_spec;
 
 /// The backups that a deploy starts from, by the names of their volumes.
 #[derive(Default)]
@@ -45,7 +45,7 @@ impl InitialData {
         let mounts = spec.containers().flat_map(|container| container.persistent_volumes());
         let names: BTreeSet<&VolumeName> =
             mounts.filter(|mount| !mount.cloud).map(|mount| &mount.name).collect();
-        let stored = backups::stored(ui, api).await?;
+        let stored = volumes::backups::stored(ui, api).await?;
         let mut found = BTreeMap::new();
         for name in names {
             let original = VolumeId::new(source, name);
@@ -81,7 +81,7 @@ impl InitialData {
     ) -> Result<(), CliError> {
         for (name, backup) in &self.0 {
             let id = &VolumeId::new(&deployment.spec.name, name);
-            if create::volumes_after_deletion(api, id).await?.iter().any(|volume| volume.id() == *id) {
+            if seeds::volumes_after_deletion(api, id).await?.iter().any(|volume| volume.id() == *id) {
                 ui.say(&format!("the volume {id} exists, and keeps its data"))?;
                 continue;
             }
@@ -104,11 +104,11 @@ impl InitialData {
                 clean_task: deployment
                     .environment()
                     .and_then(|it| in_mill(it.clean_task.as_ref()?).parse().ok()),
-                ..transfer::request(TransferKind::Restore)
+                ..volumes::transfer::request(TransferKind::Restore)
             };
             let begun = api.call(BEGIN, id, &request).await?;
             ui.say(&format!("restoring the backup {} from {} into {id}", short_id(&backup.id), backup.at))?;
-            transfer::follow(ui, api, id, begun)
+            volumes::transfer::follow(ui, api, id, begun)
                 .await
                 .map_err(|error| error.if_interrupted("nothing was deployed"))?;
         }

@@ -15,7 +15,7 @@ use crate::error::CliError;
 use crate::follow;
 use crate::invocation::Invocation;
 use crate::ui::Ui;
-use crate::volume::replaced::explain_recovery;
+use crate::volumes::recovery::explain_recovery;
 
 pub(crate) struct Down<'a> {
     pub(crate) project: &'a ProjectName,

@@ -12,11 +12,11 @@ use mill_compose::SecretOrigin;
 use mill_local::checkout::{OutsideLink, outside_link};
 use mill_model::{ProjectSpec, SecretName};
 
-use crate::compose::deployed_spec;
 use crate::config_file::Deployment;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::ui::{Ui, count};
+use crate::workload::deployed_spec;
 use crate::{attachments, escape};
 
 /// Links that a warning names. One link to a directory can lead to a thousand files.

@@ -88,7 +88,7 @@ pub(crate) async fn prepare(ui: &mut Ui<'_>, api: &Api, deployment: &Deployment)
     if !seeds.is_empty() {
         require_stopped_writers(api, deployment).await?;
         let plan = api.plan(&deployment.request).await.map_err(|error| deployment.refused(error))?;
-        crate::volume::create::seed(ui, api, &plan, seeds).await?;
+        crate::volumes::seeds::seed(ui, api, &plan, seeds).await?;
     }
     let volumes = if missing_directories(deployment).is_empty() { vec![] } else { api.volumes().await? };
     let lost: Vec<&String> = volumes.iter().filter(|it| it.missing).flat_map(|it| &it.directory).collect();

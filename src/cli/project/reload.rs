@@ -5,8 +5,7 @@ use mill_compose::SecretOrigin;
 use mill_model::Workload;
 
 use super::{links, mounts};
-use crate::compose::ComposeFiles;
-use crate::config_file::{Deployment, FileArgs};
+use crate::config_file::{ComposeFiles, Deployment, FileArgs};
 use crate::error::CliError;
 use crate::image::PendingFiles;
 use crate::invocation::Invocation;

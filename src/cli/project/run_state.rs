@@ -9,11 +9,11 @@ use mill_api::{Api, ClientError};
 use mill_model::{ProjectName, RunAction, Workload};
 
 use super::{reload, scaling};
-use crate::compose::ComposeFiles;
+use crate::config_file::ComposeFiles;
 use crate::error::CliError;
+use crate::follow;
 use crate::invocation::Invocation;
-use crate::ui::Ui;
-use crate::{follow, target_line};
+use crate::ui::{self, Ui};
 
 #[derive(Default)]
 pub(crate) struct RunOptions {
@@ -43,7 +43,7 @@ pub(crate) async fn stop(ui: &mut Ui<'_>, api: &Api, options: &RunOptions) -> Re
     let (running, stopped): (Vec<&Service>, _) =
         options.services.iter().partition(|service| service.wanted > 0);
     for Service { workload, .. } in stopped {
-        target_line::announce(ui, Some(&workload.project))?;
+        ui::target_line::announce(ui, Some(&workload.project))?;
         ui.say(&format!("{workload} is stopped already"))?;
     }
     Batch { action: RunAction::Stop, services: running, options, detach: false }.run(ui, api).await?;
@@ -73,7 +73,7 @@ pub(crate) async fn restart(
     let mut services = options.startable().peekable();
     while let Some(service) = services.next() {
         let workload = &service.workload;
-        target_line::announce(ui, Some(&workload.project))?;
+        ui::target_line::announce(ui, Some(&workload.project))?;
         let Some(request) = Box::pin(reload::prepare(ui, invocation, files.cloned(), workload)).await? else {
             batch.services.push(service);
             continue;
@@ -118,7 +118,7 @@ impl Batch<'_> {
 
         let mut changed = vec![];
         for project in &projects {
-            target_line::announce(ui, Some(project))?;
+            ui::target_line::announce(ui, Some(project))?;
             let is_last = projects.last() == Some(project);
             let own = Batch {
                 services: self

@@ -6,10 +6,10 @@ use mill_api::allocs::{Alloc, AllocQuery};
 use mill_api::{Api, ClientError, Code};
 use mill_model::{AllocId, Failure, Phase, ProjectName};
 
-use crate::compose::deployed_spec;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::ui::Ui;
+use crate::workload::deployed_spec;
 
 /// The containers that have a `pre_stop` hook, and run before a command stops them.
 pub(crate) struct StopHooks<'a> {

@@ -14,15 +14,14 @@ use mill_model::limits::DEPLOYS_WAITING_MAX;
 use super::choices::{self, Proposal};
 use super::containers::{ComposeOptions, Orphans};
 use super::data::{self, InitialData};
-use super::{UpOptions, changes, exited, links, mounts};
-use crate::adopt::{server_files, twin};
-use crate::compose::{deployed_spec, identity};
+use super::{UpOptions, changes, exited, links, mounts, server_files, twin};
 use crate::config_file::{Deployment, FileArgs, Format};
 use crate::error::CliError;
-use crate::follow;
 use crate::image::{BuildArgs, PendingBuilds};
 use crate::invocation::Invocation;
 use crate::ui::Ui;
+use crate::workload::deployed_spec;
+use crate::{follow, project};
 
 /// Plans for one deploy. Of the clients that deploy at once one wins each round, so this many fill the project's queue.
 const PLANS_MAX: usize = DEPLOYS_WAITING_MAX + 2;
@@ -94,7 +93,7 @@ impl Up<'_> {
         if let FrontEnd::Compose(own) = self.front_end {
             own.apply(&api, deployment, self.options).await?;
         }
-        crate::plan::show(ui, &api, deployment, &builds).await?;
+        project::dry_run::show(ui, &api, deployment, &builds).await?;
         match self.front_end {
             FrontEnd::Compose(own) => own.show_deletions(ui, &api, deployment, self.options).await,
             _ => Ok(()),
@@ -194,7 +193,7 @@ impl Up<'_> {
     ) -> Result<(), CliError> {
         self.keep_orphans(ui, api, deployment).await?;
         if let Some(project) = &deployment.compose {
-            identity::confirm(ui, &deployment.spec.name, &project.model, self.options.yes)?;
+            project::identity::confirm(ui, &deployment.spec.name, &project.model, self.options.yes)?;
         }
         links::confirm(ui, api, deployment, self.options.yes).await?;
         links::record(deployment);

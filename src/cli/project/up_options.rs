@@ -7,11 +7,12 @@ use mill_api::names::in_mill;
 use mill_model::WorkloadName;
 use serde_json::{Map, json};
 
-use crate::compose::find_service;
-use crate::config_file::{ComposeChanges, Deployment, Format, Pull, PullPolicy, only_as_a_whole};
+use crate::config_file::{
+    ComposeChanges, Deployment, Format, Pull, PullPolicy, find_service, only_as_a_whole,
+};
 use crate::error::CliError;
+use crate::grace::GraceOption;
 use crate::image::BuildArgs;
-use crate::stop::GraceOption;
 
 #[derive(Debug, Default, Args)]
 pub(crate) struct UpOptions {

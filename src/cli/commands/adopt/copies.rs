@@ -1,0 +1,112 @@
+//! Copies Docker's volumes: most of the data while the containers run, and the rest after they have stopped.
+
+use std::time::Duration;
+
+use futures::future::try_join_all;
+use mill_api::Api;
+use mill_api::adoption::{ASSIGN, MIRROR, MirrorPass, MirrorQuery};
+use mill_api::client::ArchiveSocket;
+use mill_api::transfers::{BEGIN, GET, TransferKind, TransferQuery, TransferRequest, TransferState};
+use mill_model::limits::TRANSFERS_MAX;
+use mill_model::{NodeName, TransferId, VolumeId};
+use tokio::time::sleep;
+
+use super::plan::AdoptionPlan;
+use super::storage::VolumeCopy;
+use crate::error::CliError;
+use crate::volumes::seeds::volumes_after_deletion;
+use crate::volumes::transfer::{failure, request};
+
+/// Volumes that are copied while Docker runs. The cluster's other transfer slots stay free for drains and restores.
+const LIVE_COPIES_MAX: usize = TRANSFERS_MAX * 3 / 4;
+
+/// The project is down meanwhile.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+pub(super) struct Copies<'a> {
+    api: &'a Api,
+    node: &'a NodeName,
+    live: Vec<OpenImport<'a>>,
+    later: Vec<(VolumeId, &'a VolumeCopy)>,
+}
+
+struct OpenImport<'a> {
+    volume: VolumeId,
+    copy: &'a VolumeCopy,
+    transfer: TransferId,
+    socket: ArchiveSocket,
+}
+
+impl<'a> Copies<'a> {
+    pub(super) async fn begin(api: &'a Api, plan: &'a AdoptionPlan) -> Result<Self, CliError> {
+        let mut all: Vec<_> = plan
+            .storage
+            .copies
+            .iter()
+            .map(|(name, copy)| (VolumeId::new(&plan.deployment.spec.name, name), copy))
+            .collect();
+        // Named volumes are usually the larger ones.
+        all.sort_by_key(|(_, copy)| copy.owner.is_some());
+        let later = all.split_off(all.len().min(LIVE_COPIES_MAX));
+        let mut live = vec![];
+        for (volume, copy) in all {
+            live.push(OpenImport::begin(api, &plan.node, volume, copy).await?);
+        }
+        Ok(Self { api, node: &plan.node, live, later })
+    }
+
+    /// Copies the changes since the last pass. Returns the bytes of all passes.
+    pub(super) async fn pass(&mut self) -> Result<u64, CliError> {
+        let mut bytes = 0;
+        for import in &mut self.live {
+            bytes += import.socket.mirror(MirrorPass::Live).await?;
+        }
+        Ok(bytes)
+    }
+
+    /// Completes the volumes. Nothing may write to Docker's any more.
+    pub(super) async fn finish(self) -> Result<(), CliError> {
+        try_join_all(self.live.into_iter().map(|import| import.finish(self.api))).await?;
+        for (volume, copy) in self.later {
+            OpenImport::begin(self.api, self.node, volume, copy).await?.finish(self.api).await?;
+        }
+        Ok(())
+    }
+}
+
+impl<'a> OpenImport<'a> {
+    async fn begin(
+        api: &Api,
+        node: &NodeName,
+        volume: VolumeId,
+        copy: &'a VolumeCopy,
+    ) -> Result<Self, CliError> {
+        volumes_after_deletion(api, &volume).await?;
+        let request = TransferRequest {
+            node: Some(node.clone()),
+            size: copy.size,
+            only_new: true,
+            ..request(TransferKind::Import)
+        };
+        let transfer = api.call(BEGIN, &volume, &request).await?.id;
+        let socket =
+            api.archive(MIRROR, &volume, &MirrorQuery { path: copy.source.display().to_string() }).await?;
+        Ok(Self { volume, copy, transfer, socket })
+    }
+
+    async fn finish(mut self, api: &Api) -> Result<(), CliError> {
+        self.socket.mirror(MirrorPass::Last).await?;
+        loop {
+            let transfer = api.call(GET, &self.volume, &TransferQuery { id: Some(self.transfer) }).await?;
+            match transfer.state {
+                TransferState::Done => break,
+                TransferState::Failed | TransferState::Cancelled => return Err(failure(&transfer)),
+                _ => sleep(POLL_INTERVAL).await,
+            }
+        }
+        if let Some(owner) = &self.copy.owner {
+            api.call(ASSIGN, &self.volume, owner).await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,184 @@
+//! Follows the restore of all volumes, and then the start of the services.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use mill_api::backups::{RecoveryFailure, STORE};
+use mill_api::services::{Service, ServiceState};
+use mill_api::transfers::{self, TransferQuery, TransferState};
+use mill_api::volumes::Volume;
+use mill_api::{Api, ClientError};
+use mill_model::spec::defaults::UPDATE_DEADLINE;
+use mill_model::text::{short_id, space};
+use mill_model::{VolumeId, Workload};
+use tokio::time::{Instant, sleep};
+
+use crate::error::CliError;
+use crate::exit::Exit;
+use crate::follow::interrupted;
+use crate::ui::{Ui, count, duration};
+use crate::volumes::transfer::{LOOK_EVERY, PROGRESS_EVERY};
+
+/// Time after which a service that no node can take is reported. The leader has tried to place it by then.
+const UNPLACED_PATIENCE: Duration = Duration::from_secs(5);
+
+pub(super) async fn follow(ui: &mut Ui<'_>, api: &Api) -> Result<(), CliError> {
+    let begun = Instant::now();
+    let work = async {
+        let failures = follow_volumes(ui, api).await?;
+        Ok::<_, CliError>((failures, follow_services(ui, api).await?))
+    };
+    let (failures, down) = tokio::select! {
+        outcome = work => outcome?,
+        () = interrupted() => {
+            return Err(CliError::new(Exit::Interrupted, "the restore continues in the background")
+                .hint("`mill status` shows what is left"));
+        }
+    };
+    for RecoveryFailure { volume, reason } in &failures {
+        ui.say(&format!("{volume} wasn't restored: {reason}"))?;
+    }
+    for Service { workload, problem, .. } in &down {
+        ui.say(&format!(
+            "{workload} isn't healthy: {}",
+            problem.as_deref().unwrap_or("it is still starting")
+        ))?;
+    }
+    match (failures.first(), down.first()) {
+        (Some(RecoveryFailure { volume, .. }), _) => Err(CliError::new(
+            Exit::Failed,
+            format!("the cluster is restored without {}", count(failures.len(), "volume")),
+        )
+        .hint(format!(
+            "`mill volume restore {volume} --from BACKUP` tries another backup, and `mill volume reset {volume}` continues without the data"
+        ))),
+        (None, Some(Service { workload, .. })) => Err(CliError::new(
+            Exit::Failed,
+            format!("the data is restored, but {} can't run yet", count(down.len(), "service")),
+        )
+        .hint(format!("`mill why {workload}` shows the next step"))),
+        (None, None) => ui.say(&format!("all services are running again after {}", duration(begun.elapsed()))),
+    }
+}
+
+/// Returns the volumes that weren't restored.
+async fn follow_volumes(ui: &mut Ui<'_>, api: &Api) -> Result<Vec<RecoveryFailure>, CliError> {
+    let mut waiting: Vec<VolumeId> = vec![];
+    let mut said_at = None;
+    loop {
+        let recovery =
+            patiently(ui, async || api.call(STORE, &(), &()).await).await?.recovery.unwrap_or_default();
+        let is_done = |id: &&VolumeId| {
+            !recovery.pending.contains(id) && recovery.failures.iter().all(|it| it.volume != **id)
+        };
+        for id in waiting.iter().filter(is_done) {
+            ui.say(&outcome(api, id).await)?;
+        }
+        waiting = recovery.pending;
+        if waiting.is_empty() {
+            return Ok(recovery.failures);
+        }
+        if said_at.is_none_or(|at: Instant| at.elapsed() >= PROGRESS_EVERY) {
+            ui.say(&progress(api, &waiting).await)?;
+            said_at = Some(Instant::now());
+        }
+        sleep(LOOK_EVERY).await;
+    }
+}
+
+async fn outcome(api: &Api, id: &VolumeId) -> String {
+    let Some(transfer) = transfer_of(api, id).await.filter(|it| it.state == TransferState::Done) else {
+        return format!("{id} needs no restore");
+    };
+    let Some(backup) = transfer.backup.as_deref().map(short_id) else {
+        return format!("{id} starts empty, because its backup schedule is `never`");
+    };
+    if transfer.volumes.len() > 1 {
+        format!("{id} is restored to the point in time of {backup}")
+    } else {
+        format!("{id} is restored from {backup}")
+    }
+}
+
+async fn progress(api: &Api, waiting: &[VolumeId]) -> String {
+    let mut seen = BTreeSet::new();
+    let mut line = format!("restoring {}", count(waiting.len(), "volume"));
+    for id in waiting {
+        let running = transfer_of(api, id).await.filter(|it| it.ended_at.is_none() && seen.insert(it.id));
+        line.extend(running.map(|it| format!("; {id}: {}", it.reason.unwrap_or_else(|| space(it.bytes.0)))));
+    }
+    line
+}
+
+async fn transfer_of(api: &Api, id: &VolumeId) -> Option<transfers::Transfer> {
+    api.call(transfers::GET, id, &TransferQuery::default()).await.ok()
+}
+
+/// Returns the services that aren't healthy when no further one is expected to become so.
+async fn follow_services(ui: &mut Ui<'_>, api: &Api) -> Result<Vec<Service>, CliError> {
+    let volumes = patiently(ui, async || api.volumes().await).await?;
+    let mut waiting: Vec<Workload> = vec![];
+    let mut changed_at = Instant::now();
+    loop {
+        let mut services = patiently(ui, async || api.services().await).await?;
+        services.retain(is_starting);
+        if services.is_empty() {
+            return Ok(services);
+        }
+        let starting: Vec<Workload> = services.iter().map(|service| service.workload.clone()).collect();
+        if starting != waiting {
+            let names: Vec<String> = starting.iter().map(ToString::to_string).collect();
+            ui.say(&format!("starting {}", names.join(", ")))?;
+            (waiting, changed_at) = (starting, Instant::now());
+        }
+        let idle = changed_at.elapsed();
+        if idle >= UPDATE_DEADLINE
+            || idle >= UNPLACED_PATIENCE && are_all_blocked(api, &waiting, &volumes).await
+        {
+            return Ok(services);
+        }
+        sleep(LOOK_EVERY).await;
+    }
+}
+
+const fn is_starting(service: &Service) -> bool {
+    matches!(service.state, ServiceState::Down | ServiceState::Degraded | ServiceState::Deploying)
+}
+
+/// Returns true if each of these services lacks a volume or a node.
+async fn are_all_blocked(api: &Api, services: &[Workload], volumes: &[Volume]) -> bool {
+    for workload in services {
+        let lacks = |volume: &Volume| {
+            volume.node_removed
+                && volume.project == workload.project
+                && volume.used_by.as_ref() == Some(&workload.name)
+        };
+        let is_unplaced = async || {
+            api.why(workload).await.is_ok_and(|why| why.reasons.iter().any(|it| !it.nodes.is_empty()))
+        };
+        if !volumes.iter().any(lacks) && !is_unplaced().await {
+            return false;
+        }
+    }
+    true
+}
+
+/// Repeats a request while the daemon restarts, and says what it waits for.
+async fn patiently<T>(
+    ui: &mut Ui<'_>,
+    request: impl AsyncFn() -> Result<T, ClientError>,
+) -> Result<T, CliError> {
+    let mut said_at = Instant::now();
+    loop {
+        match request().await {
+            Err(error) if error.is_transient() => {
+                if said_at.elapsed() >= PROGRESS_EVERY {
+                    ui.say(&format!("waiting for the daemon: {error}"))?;
+                    said_at = Instant::now();
+                }
+                sleep(LOOK_EVERY).await;
+            }
+            answer => return Ok(answer?),
+        }
+    }
+}

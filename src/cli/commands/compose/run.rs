@@ -1,0 +1,247 @@
+//! Implements the `mill compose run` command.
+
+use std::time::Duration;
+
+use clap::Args;
+use mill_api::Api;
+use mill_api::names::in_mill;
+use mill_api::tasks::{GET, RUN, RunRequest, Task};
+use mill_compose::{ServiceSummary, hook_owner};
+use mill_model::Phase;
+use tokio::net::TcpListener;
+use tokio::time::sleep;
+
+use super::inside::service_and_command;
+use super::run_changes::{ServiceChanges, refuse_foreign_volumes, refuse_writable_paths};
+use super::run_ports::PortArgs;
+use super::{Target, one_offs, up};
+use crate::config_file::{ComposeChanges, Deployment, FileArgs, Pull, PullPolicy, find_service};
+use crate::error::CliError;
+use crate::exec::task_input::InputMode;
+use crate::exec::terminal;
+use crate::image::{BuildArgs, PendingBuilds};
+use crate::membership::connect;
+use crate::project::known_warnings::KnownWarnings;
+use crate::project::{UpOptions, links, mounts, server_files, sidecars, twin};
+use crate::readiness::{self, Patience};
+use crate::ui::Ui;
+use crate::ui::stderr::on_stderr;
+use crate::{attach, follow, forwarding, tasks};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Run a one-off command in a new container of a service
+///
+/// Uses the service as the file defines it now, with its volumes, and starts its dependencies
+/// first. The service needn't be deployed. Returns the command's exit code.
+#[derive(Debug, Args)]
+pub(super) struct RunArgs {
+    /// Service name, then the command and its arguments (default: the service's command)
+    #[arg(required = true, num_args = 1.., trailing_var_arg = true, value_name = "SERVICE")]
+    words: Vec<String>,
+
+    /// Run in the background and print the task ID
+    #[arg(short, long)]
+    detach: bool,
+
+    /// Don't allocate a TTY
+    #[arg(short = 'T', long, alias = "no-TTY")]
+    no_tty: bool,
+
+    /// Don't start the service's dependencies
+    #[arg(long)]
+    no_deps: bool,
+
+    /// Task name
+    #[arg(long, value_name = "NAME")]
+    name: Option<String>,
+
+    /// Policy for resolving the image's tag again
+    #[arg(long, value_name = "POLICY")]
+    pull: Option<PullPolicy>,
+
+    #[command(flatten)]
+    build: BuildArgs,
+
+    #[command(flatten)]
+    changes: ServiceChanges,
+
+    #[command(flatten)]
+    ports: PortArgs,
+
+    /// Remove the container when it exits
+    #[arg(long)]
+    rm: bool,
+
+    /// Remove the exited containers of earlier runs
+    #[arg(long)]
+    remove_orphans: bool,
+
+    /// Ignored: the container gets stdin and a TTY if this command has them
+    #[arg(long, hide = true, short, short_aliases = ['t', 'q'], action = clap::ArgAction::Count,
+        aliases = ["tty", "quiet", "quiet-pull", "quiet-build"])]
+    interactive: u8,
+}
+
+pub(super) async fn run(ui: &mut Ui<'_>, target: &Target<'_>, args: &RunArgs) -> Result<(), CliError> {
+    let input = match terminal::is_one() {
+        _ if args.detach => InputMode::Closed,
+        true if args.no_tty => InputMode::Pipe,
+        true => InputMode::Terminal,
+        false => InputMode::detect(),
+    };
+    let StartedRun { api, task, listeners } =
+        on_stderr(ui, async |ui| Box::pin(begin(ui, target, args, input)).await).await?;
+    if args.detach {
+        return tasks::spawned(ui, &started(&api, task).await?);
+    }
+
+    let id = task.id.to_string();
+    tokio::select! {
+        result = attach::to_the_end(ui, &api, task, input) => result,
+        Err(error) = forwarding::serve(&api, &id, &listeners, |_| Ok(())), if !listeners.is_empty() => Err(error),
+    }
+}
+
+struct StartedRun {
+    api: Api,
+    task: Task,
+    listeners: Vec<(TcpListener, u16)>,
+}
+
+/// Waits until the container has started, as a script's next `exec` expects. One that finds no node is left waiting.
+async fn started(api: &Api, mut task: Task) -> Result<Task, CliError> {
+    while matches!(task.phase, Phase::Pending | Phase::Pulling | Phase::Starting)
+        && task.nodes.is_empty()
+        && !task.state.is_over()
+    {
+        sleep(POLL_INTERVAL).await;
+        task = api.call(GET, &task.id.to_string(), &()).await?;
+    }
+    Ok(task)
+}
+
+/// Converts the service with the changes of the command line.
+async fn read(target: &Target<'_>, service: &ServiceSummary, args: &RunArgs) -> Result<Deployment, CliError> {
+    let mut files = target.files()?;
+    files.request.builds = args.build.reusing_latest().policy();
+    // The conversion reports why the cluster's variables are unknown.
+    let has_state = files.look_up(target.invocation).await.is_ok();
+    let model = files.read()?;
+    let volumes = args.changes.volumes(&files.request.working_directory, &model);
+    if has_state {
+        refuse_foreign_volumes(&target.invocation.api()?, &model, &volumes).await?;
+    }
+
+    // A path on the command line is as deliberate as `--allow-mount`.
+    let mut granted = vec![];
+    if target.invocation.connection().is_on_node() {
+        let paths = volumes
+            .iter()
+            .filter_map(|volume| Some(volume.split_once(':')?.0))
+            .filter(|source| source.starts_with('/'));
+        granted.extend(paths.map(|source| format!("{}={source}", service.name)));
+    } else {
+        refuse_writable_paths(&volumes)?;
+    }
+
+    let overrides = args.changes.file(&files, &model, service, service_and_command(&args.words).1)?;
+    files.change(&ComposeChanges { skips_dependencies: true, overrides: Some(overrides) });
+    FileArgs::granting(granted)
+        .read_compose(files, std::slice::from_ref(&service.key), target.invocation)
+        .await
+}
+
+async fn begin(
+    ui: &mut Ui<'_>,
+    target: &Target<'_>,
+    args: &RunArgs,
+    input: InputMode,
+) -> Result<StartedRun, CliError> {
+    target.files()?;
+    let service = find_service(&target.services, service_and_command(&args.words).0)?;
+    let name = args.name.as_deref().map(|name| in_mill(name).parse()).transpose();
+    let name = name.map_err(|error| CliError::usage("`--name` isn't a valid name").source(&error))?;
+    let mut deployment = Box::pin(read(target, service, args)).await?;
+    let listeners = args.ports.listen(deployment.spec.service(&service.name), args.detach).await?;
+    deployment.choose_images(Pull { option: args.pull, keeps_by_default: true });
+    let api = connect(ui, target.invocation, false).await?;
+    deployment.require_state()?;
+    // `up` has shown the warnings of a deployed service.
+    if deployment.compose.as_ref().is_some_and(|it| !it.model.deployed().services.contains_key(&service.name))
+    {
+        KnownWarnings::of(target.invocation.shell(), &deployment).say_new(ui)?;
+    }
+    target.confirm_identity(ui, false).await?;
+    twin::confirm(ui, &api, &deployment, false).await?;
+    // A run stores the secrets of its files.
+    server_files::confirm(ui, &api, &deployment, &target.invocation.shell().directory, false).await?;
+    links::confirm(ui, &api, &deployment, false).await?;
+    mounts::warn_of_undeployed(ui, &deployment)?;
+    let builds = PendingBuilds::find(
+        ui,
+        &api,
+        target.invocation.shell(),
+        &mut deployment,
+        &args.build.reusing_latest(),
+    )
+    .await?;
+    builds.run(ui, &api, &mut deployment).await?;
+    if !args.no_deps {
+        start_dependencies(ui, target, service, args).await?;
+    }
+    sidecars::require_owners(&api, &deployment.spec, |name| *name == service.name).await?;
+    one_offs::tidy(ui, &api, target, args.remove_orphans || target.is_set("COMPOSE_REMOVE_ORPHANS")).await?;
+    mounts::prepare(ui, &api, &deployment).await?;
+    let request = RunRequest {
+        kept: !args.rm && deployment.has_run_actions(),
+        config: deployment.request.clone(),
+        service: service.name.clone(),
+        name,
+        // A detached shell must keep waiting for input.
+        stdin: args.detach || input != InputMode::Closed,
+        tty: input == InputMode::Terminal,
+    };
+    let task = api.call(RUN, &(), &request).await.map_err(|error| deployment.refused(error))?;
+    follow::say_warnings(ui, &task.warnings)?;
+    Ok(StartedRun { api, task, listeners })
+}
+
+async fn start_dependencies(
+    ui: &mut Ui<'_>,
+    target: &Target<'_>,
+    service: &ServiceSummary,
+    args: &RunArgs,
+) -> Result<(), CliError> {
+    let is_active = |key: &String| {
+        let shares_profile =
+            |other: &ServiceSummary| other.profiles.iter().any(|it| service.profiles.contains(it));
+        hook_owner(key).is_none()
+            && find_service(&target.services, key)
+                .is_ok_and(|other| other.is_selected || shares_profile(other))
+    };
+    let services: Vec<String> =
+        service.dependencies.iter().map(|needed| needed.key.clone()).filter(is_active).collect();
+    if services.is_empty() {
+        return Ok(());
+    }
+    let options = UpOptions::of(services, args.pull, args.build);
+    up::start(ui, target, &options).await?;
+    wait_for_dependencies(ui, &target.invocation.api()?, target, &service.key).await
+}
+
+/// Waits for the dependencies of a service that have `condition: service_healthy`.
+async fn wait_for_dependencies(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    target: &Target<'_>,
+    service: &str,
+) -> Result<(), CliError> {
+    let dependencies =
+        target.summary(&target.workload(service)?.name).into_iter().flat_map(|it| &it.dependencies);
+    let healthy: Vec<_> = dependencies
+        .filter(|it| it.must_be_healthy && it.is_required)
+        .filter_map(|it| target.workload(&it.key).ok())
+        .collect();
+    readiness::wait(ui, api, &healthy, Patience { timeout: None, fails_if_unhealthy: true }).await
+}

@@ -1,0 +1,218 @@
+//! Implements the commands `mill compose up`, `create` and `scale`.
+
+use clap::Args;
+use mill_api::Api;
+use mill_api::allocs::Alloc;
+use mill_model::{DeployId, Phase};
+
+use super::attach::{self, AttachArgs};
+use super::containers::{Containers, exit_code, state};
+use super::{Target, one_offs};
+use crate::config_file::{Deployment, FileArgs, Format};
+use crate::deploy_report::ports;
+use crate::error::CliError;
+use crate::follow;
+use crate::membership::connect;
+use crate::project::containers::{ComposeOptions, Orphans};
+use crate::project::known_warnings::KnownWarnings;
+use crate::project::up::{FrontEnd, Up};
+use crate::project::{UpOptions, parse_scale};
+use crate::readiness::{self, Patience};
+use crate::ui::Ui;
+use crate::ui::stderr::on_stderr;
+
+/// Create and start containers
+///
+/// As under Docker, `-d` returns when the containers have started, images are pulled and built only if they are
+/// missing, and services that the file doesn't define keep running. An update of a healthy service still waits for the
+/// new version to be healthy. Without `-d` or `--wait`, follows the logs, and Ctrl-C stops the containers.
+#[derive(Debug, Args)]
+pub(super) struct UpArgs {
+    #[command(flatten)]
+    create: CreateArgs,
+
+    /// Return when the containers have started
+    #[arg(short, long)]
+    detach: bool,
+
+    /// Return when the containers are healthy
+    #[arg(long)]
+    wait: bool,
+
+    /// Create the containers without starting them
+    #[arg(long)]
+    no_start: bool,
+
+    /// Delete the anonymous volumes of the services, and start with new ones
+    #[arg(short = 'V', long, conflicts_with = "no_recreate")]
+    renew_anon_volumes: bool,
+
+    #[command(flatten)]
+    attach: AttachArgs,
+}
+
+/// Create containers without starting them
+#[derive(Debug, Args)]
+pub(super) struct CreateArgs {
+    #[command(flatten)]
+    options: UpOptions,
+
+    /// Keep the containers that exist, even if their definition has changed
+    #[arg(long, conflicts_with = "force_recreate")]
+    no_recreate: bool,
+
+    /// Remove services that the file doesn't define, and the exited containers of `run`
+    #[arg(long)]
+    remove_orphans: bool,
+
+    /// Allow a service to bind-mount a host path: `--allow-mount exporter=/`. Requires the admin role
+    #[arg(long = "allow-mount", value_name = "SERVICE=PATH")]
+    allowed_mounts: Vec<String>,
+
+    /// Ignored: these only affect Docker's own output
+    #[arg(long, hide = true, alias = "quiet-build", action = clap::ArgAction::Count)]
+    quiet_pull: u8,
+}
+
+/// Set the number of replicas of services
+///
+/// Deploys them as `up -d --scale` does. The next `up` returns to the numbers in the file.
+#[derive(Debug, Args)]
+pub(super) struct ScaleArgs {
+    /// Services with their numbers of replicas
+    #[arg(required = true, value_name = "SERVICE=N", value_parser = parse_scale)]
+    scale: Vec<(String, u32)>,
+
+    /// Don't deploy their dependencies
+    #[arg(long)]
+    no_deps: bool,
+}
+
+/// A deploy that has succeeded.
+pub(super) struct FinishedDeploy {
+    pub(super) api: Api,
+    pub(super) deployment: Deployment,
+    /// `None` if there was nothing to do.
+    pub(super) id: Option<DeployId>,
+}
+
+pub(super) async fn run(ui: &mut Ui<'_>, target: &Target<'_>, args: &UpArgs) -> Result<(), CliError> {
+    args.attach.check(target)?;
+    let own = ComposeOptions {
+        no_start: args.no_start,
+        renews_anonymous_volumes: args.renew_anon_volumes,
+        ..ComposeOptions::default()
+    };
+    let Some(deployed) = args.create.deploy(ui, target, own).await? else { return Ok(()) };
+    let options = &args.create.options;
+    if args.no_start || args.detach && !args.wait {
+        return Ok(());
+    }
+    if !args.wait {
+        return Box::pin(attach::run(ui, target, &deployed, &options.services, &args.attach)).await;
+    }
+
+    let spec = &deployed.deployment.spec;
+    let patience =
+        Patience { timeout: options.timeout().filter(|time| !time.is_zero()), fails_if_unhealthy: true };
+    readiness::wait(ui, &deployed.api, &readiness::services_of(spec, |_| true), patience).await
+}
+
+pub(super) async fn create(ui: &mut Ui<'_>, target: &Target<'_>, args: &CreateArgs) -> Result<(), CliError> {
+    args.deploy(ui, target, ComposeOptions { no_start: true, ..ComposeOptions::default() }).await.map(drop)
+}
+
+pub(super) async fn scale(ui: &mut Ui<'_>, target: &Target<'_>, args: &ScaleArgs) -> Result<(), CliError> {
+    start(ui, target, &UpOptions::scaling(args.scale.clone(), args.no_deps)).await
+}
+
+/// Deploys the selected services, and returns when they have started.
+pub(super) async fn start(ui: &mut Ui<'_>, target: &Target<'_>, options: &UpOptions) -> Result<(), CliError> {
+    let own = ComposeOptions { orphans: kept_orphans(target), ..ComposeOptions::default() };
+    Box::pin(deploy(ui, target, &FileArgs::default(), options, own)).await.map(drop)
+}
+
+impl CreateArgs {
+    async fn deploy(
+        &self,
+        ui: &mut Ui<'_>,
+        target: &Target<'_>,
+        own: ComposeOptions,
+    ) -> Result<Option<FinishedDeploy>, CliError> {
+        let removes = self.remove_orphans || target.is_set("COMPOSE_REMOVE_ORPHANS");
+        let orphans = if removes { Orphans::Remove } else { kept_orphans(target) };
+        let own = ComposeOptions { orphans, no_recreate: self.no_recreate, ..own };
+        let file = FileArgs::granting(self.allowed_mounts.clone());
+        let deployed = Box::pin(deploy(ui, target, &file, &self.options, own)).await?;
+        if let Some(FinishedDeploy { api, .. }) = &deployed {
+            one_offs::tidy(ui, api, target, removes).await?;
+        }
+        Ok(deployed)
+    }
+}
+
+/// `None` for a dry run.
+async fn deploy(
+    ui: &mut Ui<'_>,
+    target: &Target<'_>,
+    file: &FileArgs,
+    options: &UpOptions,
+    own: ComposeOptions,
+) -> Result<Option<FinishedDeploy>, CliError> {
+    let up = Up {
+        invocation: target.invocation,
+        file,
+        format: Format::Compose(Box::new(target.files()?)),
+        options,
+        front_end: FrontEnd::Compose(own),
+        watch: None,
+    };
+    let mut deployment = up.read(ui).await?;
+    let known = KnownWarnings::of(target.invocation.shell(), &deployment);
+    known.say_new(ui)?;
+    if target.is_dry_run {
+        return up.dry_run(ui, &mut deployment).await.map(|()| None);
+    }
+
+    let api = connect(ui, target.invocation, options.yes).await?;
+    let deploy = async |ui: &mut Ui<'_>| {
+        let begun = up.begin(ui, &api, &mut deployment).await?;
+        follow::begun(ui, &api, &begun, false).await?;
+        // The file's ports are the deployed ones only if its services were replaced and started.
+        if !own.no_start && !own.no_recreate {
+            ports::check(ui, &api, &deployment.spec).await?;
+        }
+        Ok::<_, CliError>((!begun.state.is_over()).then_some(begun.id))
+    };
+    let id = on_stderr(ui, deploy).await?;
+    known.remember();
+    warn_of_optional_failures(ui, &api, target, &deployment).await?;
+    Ok(Some(FinishedDeploy { api, deployment, id }))
+}
+
+fn kept_orphans(target: &Target<'_>) -> Orphans {
+    if target.is_set("COMPOSE_IGNORE_ORPHANS") { Orphans::Ignore } else { Orphans::Warn }
+}
+
+async fn warn_of_optional_failures(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    target: &Target<'_>,
+    deployment: &Deployment,
+) -> Result<(), CliError> {
+    let spec = &deployment.spec;
+    if !spec.workloads().any(|(name, ..)| spec.may_fail(name)) {
+        return Ok(());
+    }
+    let has_failed =
+        |alloc: &Alloc| alloc.phase == Phase::Unhealthy || state(alloc) != "running" && exit_code(alloc) != 0;
+    for alloc in Containers::of(api, &target.project).await?.current {
+        if has_failed(&alloc) && spec.may_fail(&alloc.workload.name) {
+            let key = target.key(&alloc.workload.name);
+            ui.say(&format!(
+                "warning: the optional dependency {key} has failed; see `mill compose logs {key}`"
+            ))?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,119 @@
+//! Implements the `mill up` command.
+
+use std::time::{Duration, Instant};
+
+use clap::Args;
+
+use crate::config_file::{Deployment, FileArgs};
+use crate::connection::ConnectionArgs;
+use crate::deploy_report::{self, addresses, dns_records, ports, reachability};
+use crate::error::CliError;
+use crate::invocation::Invocation;
+use crate::membership::connect;
+use crate::project::UpOptions;
+use crate::project::known_warnings::KnownWarnings;
+use crate::project::up::{FrontEnd, Up};
+use crate::readiness::{self, Patience};
+use crate::ui::{self, Ui, count};
+use crate::{follow, logs};
+
+/// Lines of each replica that `--attach` begins with: enough for the start of a server.
+const ATTACH_LINES: u64 = 100;
+
+/// Build and deploy a Compose project
+///
+/// Reads the Compose file, builds and deploys the changed services, waits until they are healthy, and prints their
+/// addresses. Services removed from the file are stopped. Passwords from `.env` are stored as secrets.
+///
+/// Ctrl-C leaves the deploy running, and the next `mill up` waits for it. If a local daemon has no cluster, the command
+/// offers to create one.
+#[derive(Debug, Args)]
+pub(crate) struct UpArgs {
+    #[command(flatten)]
+    file: FileArgs,
+
+    #[command(flatten)]
+    options: UpOptions,
+
+    /// Monitor the new replicas after the rollout, and roll back the whole deploy if one fails or their error rate
+    /// rises (2m if no duration is given). Unlike Compose's `--watch`, it doesn't sync files
+    #[arg(long, value_name = "DURATION", num_args = 0..=1, default_missing_value = "2m", value_parser = humantime::parse_duration)]
+    watch: Option<Duration>,
+
+    /// Follow the project's logs after the deploy
+    #[arg(long)]
+    attach: bool,
+
+    #[command(flatten)]
+    of_compose: ComposeFlags,
+
+    #[command(flatten)]
+    pub(crate) reach: ConnectionArgs,
+}
+
+/// Flags of `docker compose up` that ask for what `mill up` does anyway.
+#[derive(Debug, Args)]
+struct ComposeFlags {
+    /// Ignored, for Compose compatibility: `mill up` returns when the project is healthy
+    #[arg(short, long, conflicts_with = "attach")]
+    detach: bool,
+
+    #[arg(long, hide = true, aliases = ["remove-orphans", "quiet-pull"], action = clap::ArgAction::Count)]
+    wait: u8,
+}
+
+pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &UpArgs) -> Result<(), CliError> {
+    let begun = Instant::now();
+    args.file.note_choice(ui, invocation)?;
+    let up = Up {
+        invocation,
+        file: &args.file,
+        format: args.file.source.format(invocation)?,
+        options: &args.options,
+        front_end: FrontEnd::Up,
+        watch: args.watch,
+    };
+    let mut deployment = up.read(ui).await?;
+    ui::target_line::announce(ui, Some(&deployment.spec.name))?;
+    ui.say(&heading(&deployment))?;
+    let known = KnownWarnings::of(invocation.shell(), &deployment);
+    known.say_new(ui)?;
+    let api = connect(ui, invocation, args.options.yes).await?;
+    let deploy = up.begin(ui, &api, &mut deployment).await?;
+    follow::begun(ui, &api, &deploy, false).await?;
+    let timeout = args.options.timeout();
+    let services = readiness::services_of(&deployment.spec, |_| true);
+    readiness::wait(ui, &api, &services, Patience { timeout, ..Patience::default() }).await?;
+    let closed = ports::check(ui, &api, &deployment.spec).await?;
+    known.remember();
+    // Without an environment, scripts expect the deploy's outcome as the last line.
+    if !ui.json || deployment.environment().is_some() {
+        let shown = addresses::show(ui, &api, &deployment, &closed, begun.elapsed()).await?;
+        if invocation.connection().is_remote() {
+            reachability::warnings(shown.into_iter()).await.iter().try_for_each(|warning| ui.say(warning))?;
+        }
+    }
+    deploy_report::maintenance::remind(ui, &api, &deployment.spec.name).await?;
+    dns_records::check(ui, &api, invocation, &deployment).await?;
+    match args.attach {
+        true => logs::follow_project(ui, &api, &deployment.spec.name, ATTACH_LINES).await,
+        false => Ok(()),
+    }
+}
+
+/// `shop: compose.yaml with .env, 4 services`
+fn heading(deployment: &Deployment) -> String {
+    let Deployment { spec, request, compose, .. } = deployment;
+    let others = compose.iter().flat_map(|project| project.model.file_names()).skip(1).collect::<Vec<_>>();
+    let with = match others.as_slice() {
+        [] => String::new(),
+        [_] | [_, _] => format!(" with {}", others.join(" and ")),
+        _ => format!(" with {} more files", others.len()),
+    };
+    format!(
+        "{}: {}{with}, {}",
+        spec.name,
+        request.file,
+        count(spec.services.len() + spec.tasks.len(), "service")
+    )
+}

@@ -1,0 +1,115 @@
+//! Implements `mill volume backup`, `backups` and `restore`, and `mill backup verify`.
+
+use clap::Args;
+use mill_api::backups::StoredBackup;
+use mill_api::transfers::{BEGIN, TransferKind, TransferRequest};
+use mill_api::{Api, volumes};
+use mill_model::text::short_id;
+use mill_model::{Bytes, NodeName, VolumeId};
+
+use crate::connection::ConnectionArgs;
+use crate::error::CliError;
+use crate::exit::Exit;
+use crate::name_args::VolumeArg;
+use crate::ui::Ui;
+use crate::volumes::backups::stored;
+use crate::volumes::transfer::finish;
+
+/// Restore a volume from a backup
+///
+/// Restores into a new volume while the services keep running, then restarts them with the restored data. The old data
+/// is kept for a day, for `mill volume revert`. The volume doesn't have to exist, and the backup can come from another
+/// volume or cluster.
+///
+/// The other volumes that were saved at the same instant are restored too, because a database needs all of its volumes.
+#[derive(Debug, Args)]
+pub(super) struct RestoreArgs {
+    /// The volume, as `PROJECT/NAME`, or as `NAME` in the project's directory
+    pub(super) volume: VolumeArg,
+
+    /// Backup ID from `mill volume backups` (default: the volume's latest)
+    #[arg(long, value_name = "BACKUP")]
+    from: Option<String>,
+
+    /// Volume size, such as 10G (default: taken from the existing volume, its config or the backup)
+    #[arg(long)]
+    size: Option<Bytes>,
+
+    /// Node for a volume that has none yet (default: the eligible node with the most free memory)
+    #[arg(long)]
+    node: Option<NodeName>,
+
+    /// Restore only this volume, without the others that were saved at the same instant
+    #[arg(long)]
+    only: bool,
+
+    /// Skip the confirmation prompt
+    #[arg(short, long)]
+    pub(super) yes: bool,
+
+    #[command(flatten)]
+    pub(super) reach: ConnectionArgs,
+}
+
+impl RestoreArgs {
+    pub(super) fn request(&self) -> TransferRequest {
+        TransferRequest {
+            kind: TransferKind::Restore,
+            node: self.node.clone(),
+            size: self.size,
+            backup: self.from.clone(),
+            together: !self.only,
+            only_new: false,
+            clean_task: None,
+        }
+    }
+}
+
+pub(super) async fn restore(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    id: &VolumeId,
+    mut request: TransferRequest,
+    yes: bool,
+) -> Result<(), CliError> {
+    let all = stored(ui, api).await?;
+    let is_meant = |backup: &&StoredBackup| match &request.backup {
+        Some(named) => backup.volume.is_some() && backup.id.starts_with(named),
+        None => backup.latest && backup.volume.as_ref() == Some(id),
+    };
+    let [StoredBackup { id: backup, volume: Some(volume), at, with, .. }] =
+        all.iter().filter(is_meant).collect::<Vec<_>>()[..]
+    else {
+        let what = request
+            .backup
+            .map_or_else(|| format!("of `{id}`"), |named| format!("of a volume matching `{named}`"));
+        return Err(CliError::new(Exit::Failed, format!("the store has no backup {what}"))
+            .hint("`mill volume backups` lists them"));
+    };
+    let source = format!("the backup {} of {volume} from {at}", short_id(backup));
+    request.together &= volume == id && !with.is_empty();
+    let mut replaced = vec![id.clone()];
+    if request.together {
+        replaced.extend(with.iter().map(|name| VolumeId::new(&id.project, name)));
+    }
+    let existing = api.volumes().await?;
+    let name_of = |volume: &volumes::Volume| {
+        volume
+            .directory
+            .as_ref()
+            .map_or_else(|| volume.id().to_string(), |path| format!("{} ({path})", volume.id()))
+    };
+    let names: Vec<String> =
+        existing.iter().filter(|volume| replaced.contains(&volume.id())).map(name_of).collect();
+    if !names.is_empty() {
+        let others = if request.together { ", and the others from the same point in time" } else { "" };
+        ui.confirm(
+            &format!("Replace all files in the volume {} by {source}{others}?", names.join(" and ")),
+            yes,
+        )?;
+    }
+    request.backup = Some(backup.clone());
+    let begun = api.call(BEGIN, id, &request).await?;
+    ui.say(&format!("reading {source} on {}", begun.to))?;
+    finish(ui, api, id, begun).await
+}

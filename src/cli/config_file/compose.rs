@@ -1,0 +1,224 @@
+//! Reads a Compose project, and makes a request to deploy it.
+
+use std::path::{Path, PathBuf};
+
+use mill_api::daemon::DaemonState;
+use mill_api::deploys::DeployRequest;
+use mill_api::names::closest;
+use mill_api::secrets::Value;
+use mill_api::tokens::WHOAMI;
+use mill_api::{Api, ClientError, Code};
+use mill_compose::{Conversion, ConvertOptions, EnvironmentKind, Findings, Model, Request, ServiceSummary};
+use mill_config::{Diagnostics, Source, ValidConfig};
+use mill_model::choices::DeployChoices;
+use mill_model::compose::ProjectOrigin;
+
+use super::{ComposeChanges, Disk};
+use crate::error::CliError;
+use crate::invocation::Invocation;
+use crate::shell::Shell;
+use crate::{attachments, variables};
+
+/// The files of a project, before they are read.
+#[derive(Debug, Clone)]
+pub(crate) struct ComposeFiles {
+    pub(crate) request: Request,
+    pub(crate) disk: Disk,
+    /// True if a first deploy is to leave out the files for development. The look-up clears it for any other deploy.
+    pub(crate) proposes_choices: bool,
+}
+
+/// A project that can be deployed.
+#[derive(Debug)]
+pub(crate) struct ComposeProject {
+    pub(crate) model: Model,
+    pub(crate) conversion: Conversion,
+}
+
+impl ComposeFiles {
+    /// Returns the Compose project of the working directory, which needn't exist.
+    pub(crate) fn here(invocation: &Invocation) -> Self {
+        let request = Request {
+            working_directory: invocation.shell().directory.clone(),
+            variables: invocation.shell().variables.clone(),
+            environment: invocation.environment().cloned(),
+            ..Request::default()
+        };
+        Self { request, disk: Disk::default(), proposes_choices: false }
+    }
+
+    pub(crate) fn change(&mut self, changes: &ComposeChanges) {
+        let path = self.request.working_directory.join("command line");
+        // A value from the command line is text, and no place for variables.
+        let text = changes.overrides.as_ref().map(|json| format!("{json:#}").replace('$', "$$"));
+        self.request.skips_dependencies = changes.skips_dependencies;
+        self.request.overrides = text.as_ref().map(|_| path.clone());
+        self.disk.overrides = text.map(|text| (path, text));
+    }
+
+    /// The first of its files. `None` if there is none.
+    pub(crate) fn first(&self) -> Option<PathBuf> {
+        self.request.find_files(&self.disk).into_iter().next()
+    }
+
+    pub(crate) fn read(&self) -> Result<Model, CliError> {
+        mill_compose::read(&self.request, &self.disk).map_err(|findings| self.wrong(findings))
+    }
+
+    /// Asks the cluster for the project's state and variables, which later reads take into account. Returns false if the node is too old to tell.
+    pub(crate) async fn look_up(&mut self, invocation: &Invocation) -> Result<bool, CliError> {
+        let model = self.read()?;
+        let Some(project) = model.project() else { return Ok(true) };
+        let is_undefined = model.environment().is_some_and(|it| it.kind == EnvironmentKind::Undefined);
+        let api = invocation.api()?;
+        if invocation.connection().is_on_node() && api.daemon().await?.state == DaemonState::Idle {
+            // `mill up` is about to create the cluster.
+            self.request.deployed.has_one_node = true;
+            return Ok(true);
+        }
+        let Some(state) = api.project_state(&project).await? else { return Ok(false) };
+        let preview = state.origin.as_ref().and_then(|origin| origin.preview.as_ref());
+        if let Some(asked) = self.request.environment.as_mut().filter(|_| is_undefined) {
+            asked.like = preview.map(|preview| preview.like.clone());
+        }
+        self.request.deployed = state;
+        self.propose_choices(&model);
+        add_production_paths(&mut self.request, &api, invocation.shell(), &model).await?;
+        self.request.stored = Box::pin(variables::for_model(&api, &project, &self.read()?)).await?;
+        Ok(true)
+    }
+
+    fn propose_choices(&mut self, model: &Model) {
+        let state = &self.request.deployed;
+        let is_new = state.origin.is_none() && state.services.is_empty() && state.deploying.is_empty();
+        self.proposes_choices &= is_new
+            && model.origin().preview.is_none()
+            && state.choices.as_ref().is_some_and(DeployChoices::is_empty);
+        if self.proposes_choices {
+            self.request.deployed.choices = Some(DeployChoices {
+                skips_override: !self.request.names_override(),
+                ..DeployChoices::default()
+            });
+        }
+    }
+
+    /// Converts it into a config whose paths are relative to `directory`.
+    pub(crate) fn convert(&self, model: &Model, directory: &Path, is_on_node: bool) -> Conversion {
+        model.convert(ConvertOptions { files: &self.disk, directory, is_on_node })
+    }
+
+    /// Reads and checks it as far as that is possible here.
+    pub(crate) fn prepare(
+        &self,
+        is_on_node: bool,
+    ) -> Result<(DeployRequest, ValidConfig, ComposeProject), CliError> {
+        let model = self.read()?;
+        let conversion = self.convert(&model, model.directory(), is_on_node);
+        let findings = conversion.findings();
+        if findings.has_errors() {
+            return Err(self.wrong(findings));
+        }
+        let project = ComposeProject { model, conversion };
+        let (file, text) = (self.name(), &project.conversion.source);
+        let wrong = |complaints| self.wrong(project.locate(&complaints));
+        let mut parsed =
+            mill_config::parse(&Source { file: &file, text, default_project: None }).map_err(wrong)?;
+        let contents =
+            attachments::attach(&mut parsed, project.model.directory(), &project.conversion.large_files)
+                .map_err(wrong)?;
+        let secrets = project
+            .conversion
+            .secrets
+            .iter()
+            .map(|(name, secret)| (name.clone(), Value::new(secret.value.clone())));
+        let request = DeployRequest {
+            files: contents.files,
+            file_images: contents.images,
+            secrets: secrets.collect(),
+            keep: project.conversion.kept.clone(),
+            origin: Some(ProjectOrigin {
+                domains: project.conversion.domains.clone(),
+                env_file: project.model.env_file_record(&project.conversion),
+                ..project.model.origin()
+            }),
+            ..DeployRequest::new(text, file, parsed.spec.name.clone())
+        };
+        Ok((request, parsed, project))
+    }
+
+    pub(crate) fn wrong(&self, findings: Findings) -> CliError {
+        let mut error = CliError::usage(format!("{} can't be deployed", self.name()));
+        if self.request.deployed.choices.as_ref().is_some_and(|choices| choices.skips_override)
+            && let Some(skipped) = self.request.automatic_override(&self.disk)
+        {
+            error = error.because(format!("{} is read only if `-f` names it too", skipped.display()));
+        }
+        error.findings(findings).hint("fix the errors above; nothing was changed")
+    }
+
+    /// Its name in messages.
+    fn name(&self) -> String {
+        let first = self.first().unwrap_or_default();
+        let short = first.strip_prefix(&self.request.working_directory).unwrap_or(&first);
+        short.display().to_string()
+    }
+}
+
+impl ComposeProject {
+    /// Moves complaints about the converted config to their places in the Compose files.
+    pub(crate) fn locate(&self, complaints: &Diagnostics) -> Findings {
+        let list = complaints.list.iter().map(|complaint| self.conversion.locate(complaint)).collect();
+        Findings {
+            diagnostics: Diagnostics { list, omitted: complaints.omitted },
+            ..self.conversion.findings()
+        }
+    }
+}
+
+/// Adds the paths that production mounts, if the model is that of another environment.
+async fn add_production_paths(
+    request: &mut Request,
+    api: &Api,
+    shell: &Shell,
+    model: &Model,
+) -> Result<(), CliError> {
+    let Some(production) = model.production() else { return Ok(()) };
+    let state = match api.project_state(production).await {
+        Err(ClientError::Refused(refusal)) if refusal.code == Code::Forbidden => None,
+        state => state?.filter(|state| !state.is_empty() || !state.written_paths.is_empty()),
+    };
+    let Some(state) = state else {
+        // A token for some projects may not see production. On a node, any directory of the project may be live then.
+        let may_be_live = shell.node_socket.exists() && api.call(WHOAMI, &(), &()).await?.projects.is_some();
+        request.production_paths = may_be_live.then(|| model.directory().to_owned()).into_iter().collect();
+        return Ok(());
+    };
+
+    // A directory keeps its record after `mill down`.
+    let volumes = api.volumes().await?.into_iter().filter(|volume| volume.project == *production);
+    let mounts = state.services.into_values().flat_map(|service| service.mounts.into_values());
+    let paths = mounts
+        .chain(volumes.filter_map(|volume| volume.directory))
+        .chain(state.written_paths)
+        .map(PathBuf::from);
+    // A monitoring service may mount `/`.
+    let is_own = |path: &PathBuf| model.directory().parent().is_none_or(|parent| !parent.starts_with(path));
+    request.production_paths = paths.filter(is_own).collect();
+    let written = state.storage.into_values().flat_map(|service| service.mounts.into_values());
+    request.production_data = written.map(PathBuf::from).filter(is_own).collect();
+    Ok(())
+}
+
+/// Finds a service of the files by its name there or in Mill.
+pub(crate) fn find_service<'a>(
+    services: &'a [ServiceSummary],
+    name: &str,
+) -> Result<&'a ServiceSummary, CliError> {
+    services.iter().find(|service| service.key == name || service.name.as_str() == name).ok_or_else(|| {
+        let hint = match closest(name, services.iter().map(|service| service.key.clone())).as_slice() {
+            [] => "`mill compose config --services` lists the services".to_owned(),
+            similar => format!("did you mean `{}`?", similar.join("` or `")),
+        };
+        CliError::usage(format!("no such service: {name}")).hint(hint)
+    })
+}

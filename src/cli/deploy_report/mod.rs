@@ -1,0 +1,7 @@
+//! Tells the user how a deployed project is reached, and what keeps clients from it.
+
+pub(crate) mod addresses;
+pub(crate) mod dns_records;
+pub(crate) mod maintenance;
+pub(crate) mod ports;
+pub(crate) mod reachability;
