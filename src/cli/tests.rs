@@ -283,15 +283,14 @@ async fn a_file_is_posted_whole_and_a_bad_one_never() {
     let (asked, _, result) =
         cluster.run(&format!("deploy -f {} --image web=nginx:2 -d", file.display())).await;
     result.unwrap();
-    assert_eq!([&asked[0], &asked[2]], ["GET /v1/projects/shop/state", "GET /v1/deploys/14/diff"]);
-    assert!(
-        asked[1].starts_with("POST /v1/deploys {\"source\":\"project \\\"shop\\\"\\nservice"),
-        "{asked:?}"
-    );
-    assert!(asked[1].contains(r#""images":{"web":"docker.io/library/nginx:2"}"#), "{asked:?}");
+    let posted: Vec<&String> = asked.iter().filter(|request| request.starts_with("POST")).collect();
+    let [plan, deploy] = posted[..] else { panic!("{asked:?}") };
+    assert!(deploy.starts_with("POST /v1/deploys {\"source\":\"project \\\"shop\\\"\\nservice"), "{asked:?}");
+    assert!(deploy.contains(r#""images":{"web":"docker.io/library/nginx:2"}"#), "{asked:?}");
+    assert_eq!(plan.replacen("/v1/plan", "/v1/deploys", 1), *deploy);
 
     let (asked, printed, result) = cluster.run(&format!("plan -f {}", file.display())).await;
-    assert!(asked[0].starts_with("POST /v1/plan {"));
+    assert!(asked.last().unwrap().starts_with("POST /v1/plan {"));
     assert!(printed.contains("refused:"), "{printed}");
     assert_eq!(result.unwrap_err().exit, Exit::Refused);
 

@@ -75,6 +75,17 @@ pub(crate) async fn change(
     }
 }
 
+/// Stores the variables that the project doesn't have yet.
+pub(crate) async fn add(api: &Api, project: &ProjectName, new: &Variables) -> Result<(), CliError> {
+    let add = |stored: &mut Variables| {
+        for (name, value) in new {
+            stored.entry(name.clone()).or_insert_with(|| value.clone());
+        }
+        Ok(())
+    };
+    change(api, project, add).await
+}
+
 async fn read(api: &Api, id: &SecretId) -> Result<Variables, CliError> {
     decode(id, api.secret_value(id, None).await?.bytes().expose())
 }

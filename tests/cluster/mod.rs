@@ -31,6 +31,7 @@ mod node_paths;
 mod notify;
 mod one_off_secrets;
 mod panics;
+mod plans;
 mod ports;
 mod previews;
 mod programs;

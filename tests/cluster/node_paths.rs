@@ -57,12 +57,42 @@ fn plan_names_the_reset_for_a_data_directory_that_was_moved_away() {
         fs::rename(root.path("data"), root.path("data.old")).unwrap();
         fs::create_dir(root.path("data")).unwrap();
 
-        let plan = root.run("plan").await.text;
-        assert!(plan.contains("is missing") && plan.contains("`mill volume reset notes/dir-data`"), "{plan}");
+        for line in ["plan", "up --yes"] {
+            let text = root.expect(line, Exit::Refused).await;
+            assert!(
+                text.contains("is missing") && text.contains("`mill volume reset notes/dir-data`"),
+                "{text}"
+            );
+        }
         root.expect("volume reset notes/dir-data --yes", Exit::Ok).await;
         root.expect("up", Exit::Ok).await;
         assert_eq!(node.fakes.containers.running().len(), 1);
         assert_eq!(fs::read_to_string(root.path("data.old/rows")).unwrap(), "old format");
+    });
+}
+
+#[test]
+fn deleted_directory_is_refused_before_its_service_stops_and_an_emptied_one_is_a_warning() {
+    run_test(async || {
+        let node = only_node().await;
+        let root = Client::on_node(&node);
+        root.write("compose.yaml", &compose("./dist:/site:ro"));
+        root.write("dist/index.html", "hello");
+        root.expect("up", Exit::Ok).await;
+        let running = node.fakes.containers.running();
+
+        fs::remove_dir_all(root.path("dist")).unwrap();
+        for line in ["plan", "up --yes --force-recreate", "restart web"] {
+            assert!(root.expect(line, Exit::Refused).await.contains("dist doesn't exist"));
+        }
+        assert_eq!(node.fakes.containers.running(), running);
+
+        fs::create_dir(root.path("dist")).unwrap();
+        File::open(root.path("dist"))
+            .unwrap()
+            .set_modified(SystemTime::now() + Duration::from_hours(1))
+            .unwrap();
+        assert!(root.expect("up", Exit::Ok).await.contains("dist is empty now"));
     });
 }
 

@@ -37,7 +37,7 @@ fn password_of_a_run_reaches_no_service() {
         };
 
         with("production").expect("up", Exit::Ok).await;
-        with("experiment").expect("compose run -d --no-deps job", Exit::Ok).await;
+        with("experiment").expect("compose run -d job", Exit::Ok).await;
         ci.expect("up", Exit::Ok).await;
         ci.expect("compose run -d job", Exit::Ok).await;
         assert_eq!(passwords(&node), ["db=production", "job=experiment", "job=production"]);

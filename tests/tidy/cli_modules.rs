@@ -85,8 +85,10 @@ fn targets(file: File<'_>, own: &[&str]) -> Vec<Vec<String>> {
         .join(" ");
     let starts = code.match_indices("crate::").chain(code.match_indices("super::"));
     let mut targets = vec![];
-    for (start, _) in starts.filter(|(start, _)| !code[..*start].ends_with("::")) {
-        for path in expand(&mut &code[start..]) {
+    for (_, mut rest) in
+        starts.map(|(start, _)| code.split_at(start)).filter(|(before, _)| !before.ends_with("::"))
+    {
+        for path in expand(&mut rest) {
             let mut absolute: Vec<String> = own.iter().map(ToString::to_string).collect();
             for name in path {
                 match name {

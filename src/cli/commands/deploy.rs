@@ -15,7 +15,9 @@ use crate::follow;
 use crate::image::BuildArgs;
 use crate::invocation::Invocation;
 use crate::project::UpOptions;
-use crate::project::up::{FrontEnd, Up};
+use crate::project::intent::{Goal, Intent};
+use crate::project::planner::{BegunDeploy, Planner};
+use crate::project::policy::Audience;
 use crate::readiness::{self, Patience};
 use crate::ui::{self, Ui};
 
@@ -79,21 +81,19 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &DeployA
         return call_off(ui, &api, invocation, args, cancel).await;
     }
     args.file.note_choice(ui, invocation)?;
-    let mut options = UpOptions::of(vec![], None, args.build);
-    options.yes = args.yes;
-    let up = Up {
-        invocation,
+    let options = UpOptions::of(vec![], None, args.build);
+    let goal = Goal::Deploy { replace: args.replace };
+    let planner = Planner {
+        intent: Intent { invocation, goal, audience: Audience::of(ui, args.yes), options: &options },
         file: &args.file,
         format: args.file.source.format(invocation)?,
-        options: &options,
-        front_end: FrontEnd::Deploy { replace: args.replace },
         watch: args.watch,
     };
-    let mut deployment = up.read(ui).await?;
+    let deployment = planner.read().await?;
     ui::target_line::announce(ui, Some(&deployment.spec.name))?;
     deployment.draw_warnings(ui)?;
     let api = invocation.api()?;
-    let deploy = up.begin(ui, &api, &mut deployment).await?;
+    let BegunDeploy { deployment, deploy } = planner.deploy(ui, &api, deployment).await?;
     follow::begun(ui, &api, &deploy, args.detach).await?;
     let started =
         readiness::services_of(&deployment.spec, |it| it.container.follows_docker() && !args.detach);

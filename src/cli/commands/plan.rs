@@ -5,15 +5,16 @@ use clap::Args;
 use crate::config_file::FileArgs;
 use crate::connection::ConnectionArgs;
 use crate::error::CliError;
-use crate::image::{BuildArgs, PendingBuilds};
 use crate::invocation::Invocation;
-use crate::project::dry_run::show;
-use crate::project::{changes, choices, links, mounts};
+use crate::project::UpOptions;
+use crate::project::intent::{Goal, Intent};
+use crate::project::planner::Planner;
+use crate::project::policy::Audience;
 use crate::ui::Ui;
 
 /// Preview a deploy without changing anything
 ///
-/// Shows the changes, the placement of replicas, and any problems that would block the deploy.
+/// Shows the plan of `mill up`: the changes, the placement of replicas, its warnings, and any problems that would block it.
 #[derive(Debug, Args)]
 pub(crate) struct PlanArgs {
     #[command(flatten)]
@@ -25,16 +26,15 @@ pub(crate) struct PlanArgs {
 
 pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &PlanArgs) -> Result<(), CliError> {
     args.file.note_choice(ui, invocation)?;
-    let mut deployment = args.file.read_for(&[], invocation).await?;
+    let options = UpOptions::default();
+    let planner = Planner {
+        intent: Intent { invocation, goal: Goal::Up, audience: Audience::of(ui, false), options: &options },
+        file: &args.file,
+        format: args.file.source.format(invocation)?,
+        watch: None,
+    };
+    let mut deployment = planner.read().await?;
     deployment.draw_warnings(ui)?;
     deployment.require_state()?;
-    let api = invocation.api()?;
-    choices::remind(ui, &deployment)?;
-    crate::project::twin::warn(ui, &api, &deployment).await?;
-    links::warn(ui, &api, &deployment).await?;
-    mounts::warn_of_undeployed(ui, &deployment)?;
-    changes::warn_of_removed_passwords(ui, &deployment)?;
-    let builds =
-        PendingBuilds::find(ui, &api, invocation.shell(), &mut deployment, &BuildArgs::default()).await?;
-    show(ui, &api, &deployment, &builds).await
+    planner.plan(&invocation.api()?, deployment).await?.print(ui)
 }

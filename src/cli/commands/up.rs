@@ -11,8 +11,10 @@ use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::membership::connect;
 use crate::project::UpOptions;
+use crate::project::intent::{Goal, Intent};
 use crate::project::known_warnings::KnownWarnings;
-use crate::project::up::{FrontEnd, Up};
+use crate::project::planner::{BegunDeploy, Planner};
+use crate::project::policy::Audience;
 use crate::readiness::{self, Patience};
 use crate::ui::{self, Ui, count};
 use crate::{follow, logs};
@@ -65,21 +67,20 @@ struct ComposeFlags {
 pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &UpArgs) -> Result<(), CliError> {
     let begun = Instant::now();
     args.file.note_choice(ui, invocation)?;
-    let up = Up {
-        invocation,
+    let audience = Audience::of(ui, args.options.yes);
+    let planner = Planner {
+        intent: Intent { invocation, goal: Goal::Up, audience, options: &args.options },
         file: &args.file,
         format: args.file.source.format(invocation)?,
-        options: &args.options,
-        front_end: FrontEnd::Up,
         watch: args.watch,
     };
-    let mut deployment = up.read(ui).await?;
+    let deployment = planner.read().await?;
     ui::target_line::announce(ui, Some(&deployment.spec.name))?;
     ui.say(&heading(&deployment))?;
     let known = KnownWarnings::of(invocation.shell(), &deployment);
     known.say_new(ui)?;
     let api = connect(ui, invocation, args.options.yes).await?;
-    let deploy = up.begin(ui, &api, &mut deployment).await?;
+    let BegunDeploy { deployment, deploy } = planner.deploy(ui, &api, deployment).await?;
     follow::begun(ui, &api, &deploy, false).await?;
     let timeout = args.options.timeout();
     let services = readiness::services_of(&deployment.spec, |_| true);

@@ -1,6 +1,7 @@
 //! Collects the bind mounts that a deploy grants: those of `--allow-mount`, those below a Compose project's directory, and
 //! those that an admin agrees to.
 
+use std::fmt;
 use std::path::{Path, PathBuf};
 
 use mill_api::Api;
@@ -13,8 +14,27 @@ use mill_model::{ProjectSpec, RoleName, WorkloadName};
 
 use super::Deployment;
 use crate::error::CliError;
-use crate::escape;
-use crate::ui::Ui;
+
+/// A grant that an admin has yet to agree to.
+pub(crate) struct OfferedGrant {
+    grant: MountGrant,
+    is_read_only: bool,
+}
+
+impl fmt::Display for OfferedGrant {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let MountGrant { service, source, resolved, .. } = &self.grant;
+        let access = if resolved.ends_with(".sock") {
+            "a socket, which may give it control of the node"
+        } else if self.is_read_only {
+            "read-only"
+        } else {
+            "writable"
+        };
+        let link = if source == resolved { String::new() } else { format!(" -> {resolved}") };
+        write!(f, "{service}  {source}{link} ({access})")
+    }
+}
 
 /// Reads the values of `--allow-mount`. Symbolic links can be resolved only on a node.
 pub(super) fn explicit(
@@ -52,18 +72,17 @@ pub(super) fn explicit(
 }
 
 impl Deployment {
-    /// Asks an admin on a terminal to grant the mounts for which the deploy would be refused.
-    pub(crate) async fn offer_grants(
+    /// Grants the mounts for which an admin's deploy would be refused, and returns them. The caller must get the admin's consent.
+    pub(crate) async fn add_missing_grants(
         &mut self,
-        ui: &mut Ui<'_>,
         api: &Api,
         is_on_node: bool,
-    ) -> Result<(), CliError> {
+    ) -> Result<Vec<OfferedGrant>, CliError> {
         let wanted = self.ungranted(is_on_node);
-        if wanted.is_empty() || ui.asks.is_none() {
-            return Ok(());
+        if wanted.is_empty() {
+            return Ok(vec![]);
         }
-        let Err(refusal) = api.plan(&self.request).await else { return Ok(()) };
+        let Err(refusal) = api.plan(&self.request).await else { return Ok(vec![]) };
         let refusal = CliError::from(refusal);
         let is_closed = refusal
             .config
@@ -71,28 +90,14 @@ impl Deployment {
             .flat_map(|config| &config.complaints.list)
             .any(|it| it.code == Code::ClosedMount);
         if !is_closed || api.call(WHOAMI, &(), &()).await?.role != RoleName::Admin {
-            return Ok(());
+            return Ok(vec![]);
         }
-
-        ui.say("these services mount paths of a node that are outside of the project:")?;
-        for (MountGrant { service, source, resolved, .. }, is_read_only) in &wanted {
-            let access = if resolved.ends_with(".sock") {
-                "a socket, which may give it control of the node"
-            } else if *is_read_only {
-                "read-only"
-            } else {
-                "writable"
-            };
-            let path = if source == resolved { source.clone() } else { format!("{source} -> {resolved}") };
-            ui.say(&format!("  {service}  {} ({access})", escape::line(&path)))?;
-        }
-        ui.confirm("Allow these mounts, also in later deploys?", false)?;
-        self.request.grants.extend(wanted.into_iter().map(|(grant, _)| grant));
-        Ok(())
+        self.request.grants.extend(wanted.iter().map(|offered| offered.grant.clone()));
+        Ok(wanted)
     }
 
-    /// Lists the new mounts without a grant, each with true if it is read-only. Those that expose Mill's own files need `--allow-mount`.
-    fn ungranted(&self, is_on_node: bool) -> Vec<(MountGrant, bool)> {
+    /// Lists the new mounts without a grant. Those that expose Mill's own files need `--allow-mount`.
+    fn ungranted(&self, is_on_node: bool) -> Vec<OfferedGrant> {
         let mut wanted = vec![];
         for (service, container, _) in self.spec.workloads() {
             let deployed =
@@ -110,15 +115,13 @@ impl Deployment {
                         .iter()
                         .any(|grant| grant.service == *service && grant.source == *source);
                 if !is_settled && !PRIVATE_PATHS.iter().any(|path| paths_overlap(path, &resolved)) {
-                    wanted.push((
-                        MountGrant {
-                            service: service.clone(),
-                            source: source.clone(),
-                            resolved,
-                            local: false,
-                        },
-                        *read_only,
-                    ));
+                    let grant = MountGrant {
+                        service: service.clone(),
+                        source: source.clone(),
+                        resolved,
+                        local: false,
+                    };
+                    wanted.push(OfferedGrant { grant, is_read_only: *read_only });
                 }
             }
         }

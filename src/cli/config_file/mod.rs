@@ -17,9 +17,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use mill_api::Api;
 use mill_api::client::ClientError;
 use mill_api::deploys::DeployRequest;
-use mill_api::plan::Warning;
+use mill_api::plan::{Plan, Warning};
 use mill_compose::{DomainRequest, Environment, FILE_NAMES, Findings, Model};
 use mill_config::{Code, ValidConfig};
 use mill_model::choices::ServicePort;
@@ -27,6 +28,7 @@ use mill_model::{ImageRef, ProjectName, ProjectSpec, WorkloadName};
 
 pub(crate) use self::compose::{ComposeFiles, ComposeProject, find_service};
 pub(crate) use self::disk::Disk;
+pub(crate) use self::grants::OfferedGrant;
 pub(crate) use self::pull::{Pull, PullPolicy, adopted_tag};
 pub(crate) use self::source::{ComposeChanges, Format, ProjectSpelling, SourceArgs};
 use crate::error::{CliError, draw};
@@ -80,26 +82,19 @@ pub(crate) struct Deployment {
     /// The reason for which the project's state is unknown. It is reported after the file's own errors and warnings.
     lookup_error: Option<CliError>,
     /// The override file that is about to reach a remote cluster, though the command line doesn't name it.
-    remote_override: Option<PathBuf>,
+    pub(crate) remote_override: Option<PathBuf>,
     /// The override file that exists, and isn't read.
     pub(crate) skipped_override: Option<PathBuf>,
     /// The ports that the files publish, and `spec` doesn't.
     pub(crate) closed_ports: BTreeSet<ServicePort>,
     /// True if this is a first deploy with safe choices, which the user has yet to confirm.
     pub(crate) is_proposal: bool,
+    /// True for a Compose project, unless the command line names its env files.
+    pub(crate) reads_default_env_file: bool,
 }
 
 impl FileArgs {
-    /// Reads the project for a deploy to a cluster, whose volumes, mounts and secrets a Compose file keeps.
-    pub(crate) async fn read_for(
-        &self,
-        services: &[String],
-        invocation: &Invocation,
-    ) -> Result<Deployment, CliError> {
-        self.read_format(self.source.format(invocation)?, services, invocation).await
-    }
-
-    /// The same for Compose files that were found already.
+    /// Reads Compose files for a deploy to a cluster, whose volumes, mounts and secrets they keep.
     pub(crate) async fn read_compose(
         &self,
         files: ComposeFiles,
@@ -135,6 +130,8 @@ impl FileArgs {
             Format::Config(_) => (false, None),
         };
         let is_proposal = matches!(&format, Format::Compose(files) if files.proposes_choices);
+        let reads_default_env_file =
+            matches!(&format, Format::Compose(files) if files.request.env_files().is_empty());
         let prepared = self.prepare(format, services, invocation.connection().is_on_node());
         let deployment = prepared.map_err(|error| explain_missing_variables(error, lookup_error.as_ref()))?;
         let model = deployment.compose.as_ref().map(|project| &project.model);
@@ -149,7 +146,7 @@ impl FileArgs {
                 && model.deployed().choices.as_ref().is_none_or(|it| !it.skips_override)
         });
 
-        let mut deployment = Deployment { lookup_error, is_proposal, ..deployment };
+        let mut deployment = Deployment { lookup_error, is_proposal, reads_default_env_file, ..deployment };
         if !is_read {
             deployment.skipped_override = automatic;
         } else if invocation.connection().is_remote() {
@@ -209,6 +206,7 @@ impl FileArgs {
             skipped_override: None,
             closed_ports: BTreeSet::new(),
             is_proposal: false,
+            reads_default_env_file: false,
         };
         deployment.choose_images(Pull::default());
         Ok(deployment)
@@ -278,16 +276,9 @@ impl Deployment {
         self.compose.as_ref()?.model.environment()
     }
 
-    /// Warns before the settings for development reach another machine.
-    pub(crate) fn warn_of_override(&self, ui: &mut Ui<'_>) -> Result<(), CliError> {
-        let Some(name) = self.remote_override.as_ref().and_then(|path| path.file_name()) else {
-            return Ok(());
-        };
-        ui.say(&format!(
-            "warning: {} is deployed to a remote cluster; to leave it out, pass `-f {}` or define an environment",
-            name.display(),
-            self.request.file
-        ))
+    /// Asks the cluster what the request would change.
+    pub(crate) async fn forecast(&self, api: &Api) -> Result<Plan, CliError> {
+        api.plan(&self.request).await.map_err(|error| self.refused(error))
     }
 
     pub(crate) fn draw_warnings(&self, ui: &mut Ui<'_>) -> Result<(), CliError> {

@@ -3,7 +3,7 @@
 use clap::Args;
 use mill_api::Api;
 use mill_api::images::{Image, Images};
-use mill_api::plan::{Change, Plan};
+use mill_api::plan::{Change, Plan, Warning};
 use mill_compose::BuildPolicy;
 use mill_local::builder::{Builder, CHOICE, RemoteBuild};
 use mill_model::image::DEFAULT_TAG;
@@ -73,6 +73,7 @@ impl BuildArgs {
 }
 
 /// The images that have to be built, or packed from large files.
+#[derive(Default)]
 pub(crate) struct PendingBuilds {
     files: PendingFiles,
     local: LocalImages,
@@ -85,7 +86,6 @@ pub(crate) struct PendingBuilds {
 impl PendingBuilds {
     /// Gives a request the images that the cluster has from the same files, and a placeholder for the others.
     pub(crate) async fn find(
-        ui: &mut Ui<'_>,
         api: &Api,
         shell: &Shell,
         deployment: &mut Deployment,
@@ -97,7 +97,7 @@ impl PendingBuilds {
         all.iter_mut()
             .for_each(|build| build.users.retain(|user| !deployment.request.images.contains_key(user)));
         let files = PendingFiles::find(api, deployment).await?;
-        let local = Box::pin(LocalImages::find(ui, api, shell, deployment)).await?;
+        let local = Box::pin(LocalImages::find(api, shell, deployment)).await?;
         let mut pending = Self {
             files,
             local,
@@ -161,6 +161,16 @@ impl PendingBuilds {
         Ok(pending)
     }
 
+    /// The same for the large files alone.
+    pub(crate) async fn of_files(api: &Api, deployment: &mut Deployment) -> Result<Self, CliError> {
+        Ok(Self { files: PendingFiles::find(api, deployment).await?, ..Self::default() })
+    }
+
+    /// Returns the warnings about local images that aren't used.
+    pub(crate) fn warnings(&self) -> impl Iterator<Item = Warning> {
+        self.local.warnings.clone().into_iter()
+    }
+
     /// Scripts look for the name that Docker Compose gives an image.
     fn tag_as_docker(&mut self) {
         for PlannedBuild { build, .. } in
@@ -171,7 +181,7 @@ impl PendingBuilds {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.builds.is_empty() && self.files.is_empty()
+        self.builds.is_empty() && self.files.is_empty() && self.local.pending.is_empty()
     }
 
     /// Replaces the placeholders in a plan, and the warnings that the cluster lacks their images.

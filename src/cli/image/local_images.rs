@@ -5,7 +5,7 @@
 
 use mill_api::Api;
 use mill_api::images::Image;
-use mill_api::plan::Plan;
+use mill_api::plan::{Plan, Warning, WarningCode};
 use mill_compose::ServiceSummary;
 use mill_local::builder::{Builder, CHOICE, ImageOrigin, StoredImage};
 use mill_model::image::DEFAULT_TAG;
@@ -25,9 +25,12 @@ use crate::ui::Ui;
 
 /// The local images that the cluster lacks.
 #[derive(Default)]
-pub(crate) struct LocalImages(Vec<PendingImage>);
+pub(super) struct LocalImages {
+    pub(super) pending: Vec<PendingImage>,
+    pub(super) warnings: Vec<Warning>,
+}
 
-struct PendingImage {
+pub(super) struct PendingImage {
     /// Its name in the file.
     name: String,
     id: Digest,
@@ -38,8 +41,7 @@ struct PendingImage {
 
 impl LocalImages {
     /// Gives a request the local images that the cluster has, and a placeholder for the others.
-    pub(crate) async fn find(
-        ui: &mut Ui<'_>,
+    pub(super) async fn find(
         api: &Api,
         shell: &Shell,
         deployment: &mut Deployment,
@@ -49,10 +51,15 @@ impl LocalImages {
         let stored = futures::future::join_all(lookups).await;
 
         let mut pending = vec![];
+        let mut warnings = vec![];
         for ((service, image), stored) in candidates.into_iter().zip(stored) {
-            let Some(id) =
-                choose(ui, shell, deployment, &Candidate { service: &service, image: &image, stored })
-                    .await?
+            let Some(id) = choose(
+                &mut warnings,
+                shell,
+                deployment,
+                &Candidate { service: &service, image: &image, stored },
+            )
+            .await?
             else {
                 continue;
             };
@@ -81,7 +88,7 @@ impl LocalImages {
             }
             deployment.set_image(&[service.name], &pushed);
         }
-        Ok(Self(pending))
+        Ok(Self { pending, warnings })
     }
 
     /// Adds the image `name` if Docker has built it after the cluster got `latest`. Returns true in that case.
@@ -99,7 +106,7 @@ impl LocalImages {
         let is_later = latest.source.as_ref() != Some(&stored.id)
             && times.any(|time| time.as_millisecond() > latest.pushed_at.0.cast_signed());
         if is_later {
-            self.0.push(PendingImage {
+            self.pending.push(PendingImage {
                 name: name.to_owned(),
                 id: stored.id,
                 repository,
@@ -111,21 +118,23 @@ impl LocalImages {
     }
 
     /// Removes the warnings that the cluster lacks the placeholders.
-    pub(crate) fn explain(&self, plan: &mut Plan) {
-        for service in
-            plan.services.iter_mut().filter(|it| self.0.iter().any(|image| image.users.contains(&it.name)))
+    pub(super) fn explain(&self, plan: &mut Plan) {
+        for service in plan
+            .services
+            .iter_mut()
+            .filter(|it| self.pending.iter().any(|image| image.users.contains(&it.name)))
         {
             service.warnings.retain(|warning| !warning.message.starts_with(CLUSTER_REGISTRY));
         }
     }
 
-    pub(crate) async fn upload(
+    pub(super) async fn upload(
         self,
         ui: &mut Ui<'_>,
         api: &Api,
         deployment: &mut Deployment,
     ) -> Result<(), CliError> {
-        for PendingImage { name, id, repository, tag, users } in self.0 {
+        for PendingImage { name, id, repository, tag, users } in self.pending {
             let service = repository.name.clone();
             ui.say(&format!("{service} runs this machine's image {name}"))?;
             let known = api.images().await?;
@@ -184,7 +193,7 @@ async fn look_up(shell: &Shell, name: &str) -> Option<(Builder, StoredImage)> {
 
 /// Returns the ID of the local image if the service is to run it.
 async fn choose(
-    ui: &mut Ui<'_>,
+    warnings: &mut Vec<Warning>,
     shell: &Shell,
     deployment: &Deployment,
     candidate: &Candidate<'_>,
@@ -202,12 +211,11 @@ async fn choose(
                 .hint("build it, or pass `--pull always`"));
         }
         if was_uploaded && !is_never_pulled {
-            ui.say(&format!(
-                "warning: {key} keeps the image {written} that was uploaded, or adopted from Docker"
-            ))?;
-            ui.say(
-                "   hint: to update it, build it on this machine, or pass `--pull always` for the registry's",
-            )?;
+            warnings.push(Warning::new(
+                WarningCode::Other,
+                format!("{key} keeps the image {written} that was uploaded, or adopted from Docker"),
+                "to update it, build it on this machine, or pass `--pull always` for the registry's",
+            ));
         }
         return Ok(None);
     };
@@ -228,7 +236,8 @@ async fn choose(
     };
     // An experiment on a laptop must not replace the image that production has from a registry.
     if is_local && was_pulled && !is_never_pulled {
-        ui.say(&format!("warning: {key} keeps the registry's {written}, not this machine's; `pull_policy: never` uploads that"))?;
+        let message = format!("{key} keeps the registry's {written}, not this machine's");
+        warnings.push(Warning::new(WarningCode::Other, message, "`pull_policy: never` uploads that"));
         return Ok(None);
     }
     Ok(is_local.then(|| stored.id.clone()))

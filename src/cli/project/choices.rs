@@ -6,16 +6,13 @@
 use std::collections::BTreeSet;
 
 use mill_api::Api;
-use mill_api::plan::Warning;
 use mill_compose::{MountKind, Variables};
 use mill_model::choices::ServicePort;
 use mill_model::route::ANY_HOST;
 
+use super::finding::{Finding, FindingKind};
 use crate::config_file::Deployment;
 use crate::error::CliError;
-use crate::exit::Exit;
-use crate::ui::Ui;
-use crate::{escape, follow, variables};
 
 /// Values that the summary shows, because they tell a file for development and can't be passwords.
 const SWITCHES: [&str; 9] = ["0", "1", "true", "false", "on", "off", "debug", "dev", "development"];
@@ -24,16 +21,13 @@ const SWITCHES: [&str; 9] = ["0", "1", "true", "false", "on", "off", "debug", "d
 #[derive(Default)]
 pub(super) struct Proposal {
     closed_ports: BTreeSet<ServicePort>,
-    variables: Variables,
+    /// The values of `.env` that the cluster is to store.
+    pub(super) variables: Variables,
 }
 
 impl Proposal {
     /// Applies the safe choices to a deploy. After the first one, they close only new database ports.
-    pub(super) async fn make(
-        api: &Api,
-        deployment: &mut Deployment,
-        stores_variables: bool,
-    ) -> Result<Self, CliError> {
+    pub(super) async fn make(api: &Api, deployment: &mut Deployment) -> Result<Self, CliError> {
         let (Some(mut choices), Some(project)) = (deployment.choices().cloned(), &deployment.compose) else {
             return Ok(Self::default());
         };
@@ -60,7 +54,7 @@ impl Proposal {
         }
         choices.closed_ports.extend(proposal.closed_ports.iter().cloned());
 
-        if deployment.is_proposal && stores_variables {
+        if deployment.is_proposal && deployment.reads_default_env_file {
             let local = project.model.local_variables();
             proposal.variables = local
                 .values
@@ -74,48 +68,16 @@ impl Proposal {
         Ok(proposal)
     }
 
-    /// Asks one question. Enter accepts the proposal, but no risk.
-    pub(super) fn confirm(
-        &self,
-        ui: &mut Ui<'_>,
-        deployment: &Deployment,
-        risks: &[Warning],
-    ) -> Result<(), CliError> {
+    pub(super) fn finding(&self, deployment: &Deployment) -> Option<Finding> {
         if deployment.is_proposal {
-            ui.say(&format!(
-                "first deploy of {}; the cluster remembers these choices:",
-                deployment.spec.name
-            ))?;
-            for (subject, text) in self.summary(deployment).iter().filter(|(_, text)| !text.is_empty()) {
-                ui.say(&format!("  {subject:<11}{}", escape::line(text)))?;
-            }
-        } else if !self.closed_ports.is_empty() {
-            ui.say(&format!("new database ports stay closed: {}", list(&self.closed_ports)))?;
+            let message =
+                format!("first deploy of {}; the cluster remembers these choices:", deployment.spec.name);
+            let rows = self.summary(deployment).into_iter().filter(|(_, text)| !text.is_empty());
+            let details = rows.map(|(subject, text)| format!("{subject:<11}{text}")).collect();
+            return Some(Finding { details, ..Finding::new(FindingKind::SafeChoices, message) });
         }
-
-        if !risks.is_empty() {
-            follow::say_warnings(ui, risks)?;
-            return ui.confirm("Deploy anyway?", false);
-        }
-        if (deployment.is_proposal || !self.closed_ports.is_empty()) && !ui.offer("Deploy?")? {
-            return Err(CliError::new(Exit::Refused, "nothing was deployed").hint(
-                "`--open-port SERVICE:PORT` publishes a port, `-f` names the files, and `--env-file` uses variables without storing them",
-            ));
-        }
-        Ok(())
-    }
-
-    pub(super) async fn store_variables(&self, api: &Api, deployment: &Deployment) -> Result<(), CliError> {
-        if self.variables.is_empty() {
-            return Ok(());
-        }
-        let add = |stored: &mut Variables| {
-            for (name, value) in &self.variables {
-                stored.entry(name.clone()).or_insert_with(|| value.clone());
-            }
-            Ok(())
-        };
-        variables::change(api, &deployment.spec.name, add).await
+        let message = format!("new database ports stay closed: {}", list(&self.closed_ports));
+        (!self.closed_ports.is_empty()).then(|| Finding::new(FindingKind::SafeChoices, message))
     }
 
     fn summary(&self, deployment: &Deployment) -> [(&'static str, String); 7] {
@@ -129,13 +91,7 @@ impl Proposal {
                     .map(|mount| &mount.source),
             )
         };
-        let variables = self.variables.iter().map(|(name, value)| {
-            if SWITCHES.contains(&value.to_lowercase().as_str()) {
-                format!("{name}={value}")
-            } else {
-                name.clone()
-            }
-        });
+        let variables = self.variables.iter().map(|(name, value)| variable(name, value));
         let with_note =
             |text: String, note: &str| if text.is_empty() { text } else { format!("{text} ({note})") };
         [
@@ -153,23 +109,43 @@ impl Proposal {
     }
 }
 
-/// Names the parts of the local files that have no effect.
-pub(crate) fn remind(ui: &mut Ui<'_>, deployment: &Deployment) -> Result<(), CliError> {
-    let Some(project) = &deployment.compose else { return Ok(()) };
+/// Names the local files that reach the cluster unasked, and the parts of them that have no effect.
+pub(super) fn reminders(deployment: &Deployment) -> Vec<Finding> {
+    let Some(project) = &deployment.compose else { return vec![] };
+    let mut findings = vec![];
+    if let Some(name) = deployment.remote_override.as_ref().and_then(|path| path.file_name()) {
+        let message = format!(
+            "{} is deployed to a remote cluster; to leave it out, pass `-f {}` or define an environment",
+            name.display(),
+            deployment.request.file
+        );
+        findings.push(Finding::new(FindingKind::Warning, message));
+    }
     if !deployment.is_proposal && !deployment.closed_ports.is_empty() {
-        ui.say(&format!("not published: {}; `--open-port` changes that", list(&deployment.closed_ports)))?;
+        let message =
+            format!("not published: {}; `--open-port` changes that", list(&deployment.closed_ports));
+        findings.push(Finding::new(FindingKind::Note, message));
     }
 
     let local = project.model.local_variables();
     let unused = if local.is_skipped { list(local.values.keys()) } else { list(&local.overridden) };
     if !unused.is_empty() {
-        ui.say(&format!(
-            "warning: the cluster's variables apply, not your local values of {}",
-            escape::line(&unused)
-        ))?;
-        ui.say("   hint: to deploy one, run `mill env set NAME=VALUE` first")?;
+        let message = format!("the cluster's variables apply, not your local values of {unused}");
+        findings.push(
+            Finding::new(FindingKind::Warning, message)
+                .hint("to deploy one, run `mill env set NAME=VALUE` first"),
+        );
     }
-    Ok(())
+    findings
+}
+
+/// Returns the name of a variable, with its value if that can't be a password.
+pub(super) fn variable(name: &str, value: &str) -> String {
+    if SWITCHES.contains(&value.to_lowercase().as_str()) {
+        format!("{name}={value}")
+    } else {
+        name.to_owned()
+    }
 }
 
 fn public(deployment: &Deployment) -> String {
@@ -184,6 +160,6 @@ fn public(deployment: &Deployment) -> String {
     if ways.is_empty() { "nothing".to_owned() } else { list(ways) }
 }
 
-fn list(items: impl IntoIterator<Item = impl ToString>) -> String {
+pub(super) fn list(items: impl IntoIterator<Item = impl ToString>) -> String {
     items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
 }

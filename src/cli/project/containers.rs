@@ -3,18 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mill_api::Api;
+use mill_api::deploys::DeployRequest;
 use mill_api::plan::Change;
 use mill_api::services::Service;
 use mill_compose::hook_owner;
 use mill_model::names::VolumeName;
-use mill_model::{Phase, ProjectSpec, RunAction, TaskSpec, VolumeId, WorkloadName};
+use mill_model::{ProjectSpec, RunAction, TaskSpec, WorkloadName};
 
-use super::down::Down;
-use super::{UpOptions, exited, sidecars};
+use super::{UpOptions, sidecars};
 use crate::config_file::Deployment;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::ui::Ui;
 
 /// The options of `mill compose up` that `mill up` lacks.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -23,6 +22,8 @@ pub(crate) struct ComposeOptions {
     pub(crate) no_start: bool,
     pub(crate) no_recreate: bool,
     pub(crate) renews_anonymous_volumes: bool,
+    /// True if the secrets that services use keep their values. The dependencies of a one-off run are started that way.
+    pub(crate) keeps_secrets: bool,
 }
 
 /// The treatment of the services that the file doesn't define.
@@ -68,41 +69,30 @@ impl ComposeOptions {
         Ok(())
     }
 
-    /// Prints the deletions of [`Self::prepare`], which no plan has.
-    pub(super) async fn show_deletions(
+    /// Lists the deployed services that the file doesn't define, and that stay, as under Docker.
+    pub(super) fn orphans(
         self,
-        ui: &mut Ui<'_>,
-        api: &Api,
         deployment: &Deployment,
-        options: &UpOptions,
-    ) -> Result<(), CliError> {
-        if self.renews_anonymous_volumes {
-            for (volume, service) in anonymous_volumes(api, deployment, options).await? {
-                ui.say(&format!(
-                    "warning: `-V` would recreate {service}, and delete the volume {}/{volume}",
-                    deployment.spec.name
-                ))?;
-            }
-        }
-        Ok(())
-    }
+        deployed: Option<&ProjectSpec>,
+    ) -> BTreeSet<WorkloadName> {
+        let Some(project) = deployment.compose.as_ref().filter(|_| self.orphans != Orphans::Remove) else {
+            return BTreeSet::new();
+        };
+        let mut names = project.model.deployed().deploying.clone();
+        names.extend(deployed.into_iter().flat_map(ProjectSpec::workloads).map(|(name, ..)| name.clone()));
 
-    /// Makes the changes that the deploy can't make itself.
-    pub(super) async fn prepare(
-        self,
-        ui: &mut Ui<'_>,
-        api: &Api,
-        deployment: &Deployment,
-        options: &UpOptions,
-    ) -> Result<(), CliError> {
-        if self.renews_anonymous_volumes {
-            delete_anonymous_volumes(ui, api, deployment, options).await?;
-        }
-        if !deployment.has_run_actions() {
-            exited::restart(ui, api, deployment, |alloc| alloc.phase == Phase::Completed).await?;
-        }
-        Ok(())
+        let defined = project.model.summaries();
+        let is_deployed = |owner: &str| deployment.spec.workloads().any(|(name, ..)| name.as_str() == owner);
+        names.retain(|name| {
+            defined.iter().all(|it| it.name != *name) && !hook_owner(name.as_str()).is_some_and(is_deployed)
+        });
+        names
     }
+}
+
+/// Removes a request's values for the secrets that the deployed project uses.
+pub(super) fn keep_secrets(request: &mut DeployRequest, deployed: &ProjectSpec) {
+    request.secrets.retain(|name, _| deployed.pins().all(|pin| pin.secret.name != *name));
 }
 
 /// Returns true if a command that doesn't name a task runs it again. Updates repeat such a task anyway, so that is safe. A hook runs
@@ -145,7 +135,7 @@ async fn stops(
     deployment: &Deployment,
     deployed: &[Service],
 ) -> Result<BTreeMap<WorkloadName, RunAction>, CliError> {
-    let plan = api.plan(&deployment.request).await.map_err(|error| deployment.refused(error))?;
+    let plan = deployment.forecast(api).await?;
     let keeps_running = |name: &WorkloadName| {
         deployment.spec.service(name).is_some()
             && deployed.iter().any(|it| it.workload.name == *name && it.wanted > 0)
@@ -157,43 +147,15 @@ async fn stops(
     Ok(stopped.map(|(name, ..)| (name.clone(), RunAction::Stop)).collect())
 }
 
-/// Removes the selected services that have anonymous volumes, and deletes those. The deploy is then planned again.
-async fn delete_anonymous_volumes(
-    ui: &mut Ui<'_>,
-    api: &Api,
-    deployment: &Deployment,
-    options: &UpOptions,
-) -> Result<(), CliError> {
-    let project = &deployment.spec.name;
-    let anonymous = anonymous_volumes(api, deployment, options).await?;
-    if anonymous.is_empty() {
-        return Ok(());
-    }
-
-    // A deploy that would be refused deletes nothing.
-    if api.plan(&deployment.request).await.map_err(|error| deployment.refused(error))?.is_refused() {
-        return Err(CliError::new(Exit::Refused, format!("{project} can't be deployed right now"))
-            .hint("`mill plan` shows why; nothing was changed"));
-    }
-    let spec = crate::workload::deployed_spec(api, project).await?;
-    let services: BTreeSet<_> = anonymous
-        .values()
-        .filter(|name| spec.as_ref().is_some_and(|it| it.service(name).is_some()))
-        .cloned()
-        .collect();
-    let volumes = anonymous.keys().map(|name| VolumeId::new(project, name)).collect();
-    Down { project, services: Some(services), volumes, grace: deployment.request.grace }.run(ui, api).await
-}
-
 /// Lists the anonymous volumes of the selected services, each with its service.
-async fn anonymous_volumes(
-    api: &Api,
+pub(super) fn anonymous_volumes(
     deployment: &Deployment,
     options: &UpOptions,
-) -> Result<BTreeMap<VolumeName, WorkloadName>, CliError> {
-    let mut anonymous = api.project_state(&deployment.spec.name).await?.unwrap_or_default().anonymous_volumes;
+) -> BTreeMap<VolumeName, WorkloadName> {
+    let state = deployment.compose.as_ref().map(|project| project.model.deployed());
+    let mut anonymous = state.map(|state| state.anonymous_volumes.clone()).unwrap_or_default();
     anonymous.retain(|_, service| {
         deployment.spec.service(service).is_some() && (options.services.is_empty() || options.names(service))
     });
-    Ok(anonymous)
+    anonymous
 }

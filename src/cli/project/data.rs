@@ -9,35 +9,37 @@ use mill_api::transfers::{BEGIN, TransferKind, TransferRequest};
 use mill_compose::Environments;
 use mill_model::names::VolumeName;
 use mill_model::text::short_id;
-use mill_model::{ProjectName, VolumeId};
+use mill_model::{ProjectName, ProjectSpec, VolumeId};
 
+use super::choices;
+use super::finding::{Finding, FindingKind};
 use crate::config_file::Deployment;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::ui::Ui;
-use crate::volumes::{self, seeds};
-use crate::workload::deployed_spec;
+use crate::volumes::{self, backups, seeds};
 
-/// The backups that a deploy starts from, by the names of their volumes.
-#[derive(Default)]
-pub(super) struct InitialData(BTreeMap<VolumeName, StoredBackup>);
+/// The backups that a deploy starts from.
+#[derive(Clone)]
+pub(crate) struct InitialData {
+    source: ProjectName,
+    /// By the names of their volumes. Empty if the project is deployed, and keeps its data.
+    backups: BTreeMap<VolumeName, StoredBackup>,
+    without_backup: Vec<VolumeId>,
+}
 
 impl InitialData {
-    /// Finds the latest backups of the environment `source`. A deployed project needs none.
+    /// Finds the latest backups of the environment `source`.
     pub(super) async fn find(
-        ui: &mut Ui<'_>,
         api: &Api,
         deployment: &Deployment,
+        deployed: Option<&ProjectSpec>,
         source: &ProjectName,
-        yes: bool,
     ) -> Result<Self, CliError> {
         let spec = &deployment.spec;
-        if deployed_spec(api, &spec.name).await?.is_some_and(|deployed| !deployed.services.is_empty()) {
-            ui.say(&format!(
-                "{} keeps its data; for a new copy, run `mill down --volumes` first",
-                spec.name
-            ))?;
-            return Ok(Self::default());
+        let mut data = Self { source: source.clone(), backups: BTreeMap::new(), without_backup: vec![] };
+        if deployed.is_some_and(|deployed| !deployed.services.is_empty()) {
+            return Ok(data);
         }
         // This request fails for a token without access to the source. The list of backups would just be empty.
         api.project_state(source).await?;
@@ -45,31 +47,60 @@ impl InitialData {
         let mounts = spec.containers().flat_map(|container| container.persistent_volumes());
         let names: BTreeSet<&VolumeName> =
             mounts.filter(|mount| !mount.cloud).map(|mount| &mount.name).collect();
-        let stored = volumes::backups::stored(ui, api).await?;
-        let mut found = BTreeMap::new();
+        let stored = backups::list_stored(api, |_| Ok(())).await?;
         for name in names {
             let original = VolumeId::new(source, name);
             match stored.iter().find(|backup| backup.latest && backup.volume.as_ref() == Some(&original)) {
-                Some(backup) => _ = found.insert(name.clone(), backup.clone()),
-                None => ui.say(&format!(
-                    "warning: the store has no backup of {original}, so that volume isn't copied"
-                ))?,
+                Some(backup) => _ = data.backups.insert(name.clone(), backup.clone()),
+                None => data.without_backup.push(original),
             }
         }
-        if found.is_empty() {
-            return Err(CliError::new(
-                Exit::Refused,
-                format!("{source} has no backup of a volume that {} mounts", spec.name),
-            )
-            .hint(format!("run `mill backup now -p {source}`; nothing was deployed")));
+        if data.is_empty() {
+            let message = format!("{source} has no backup of a volume that {} mounts", spec.name);
+            return Err(CliError::new(Exit::Refused, message)
+                .hint(format!("run `mill backup now -p {source}`; nothing was deployed")));
+        }
+        Ok(data)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.backups.is_empty()
+    }
+
+    pub(super) fn findings(&self, deployment: &Deployment) -> Vec<Finding> {
+        let source = &self.source;
+        let project = &deployment.spec.name;
+        if self.is_empty() {
+            let message =
+                format!("{project} keeps its data; for a new copy, run `mill down --volumes` first");
+            return vec![Finding::new(FindingKind::Note, message)];
+        }
+
+        let mut findings = vec![];
+        for volume in &self.without_backup {
+            let message = format!("the store has no backup of {volume}, so that volume isn't copied");
+            findings.push(Finding::new(FindingKind::Warning, message));
         }
         if deployment.environment().is_none_or(|environment| environment.clean_task.is_none()) {
-            ui.confirm(
-                &format!("The environment has no `clean-task`. Serve the data of {source} as it is?"),
-                yes,
-            )?;
+            let message =
+                format!("the environment has no `clean-task`, and would serve the data of {source} as it is");
+            findings.push(Finding::new(FindingKind::NoCleanTask, message));
         }
-        Ok(Self(found))
+        let variables = local_variables(deployment);
+        if !variables.is_empty() {
+            let message = format!("the data of {source} would be served with {variables} from your .env");
+            let hint =
+                format!("give the environment its own values with `mill env import -p {project} FILE`");
+            findings.push(Finding::new(FindingKind::LocalVariables, message).hint(hint));
+        }
+        findings
+    }
+
+    pub(super) fn describe(&self) -> Vec<String> {
+        let describe = |(name, backup): (&VolumeName, &StoredBackup)| {
+            format!("restore the backup of {}/{name} from {}", self.source, backup.at)
+        };
+        self.backups.iter().map(describe).collect()
     }
 
     /// Restores into the volumes that don't exist, on the nodes that their services will get.
@@ -79,7 +110,7 @@ impl InitialData {
         api: &Api,
         deployment: &Deployment,
     ) -> Result<(), CliError> {
-        for (name, backup) in &self.0 {
+        for (name, backup) in &self.backups {
             let id = &VolumeId::new(&deployment.spec.name, name);
             if seeds::volumes_after_deletion(api, id).await?.iter().any(|volume| volume.id() == *id) {
                 ui.say(&format!("the volume {id} exists, and keeps its data"))?;
@@ -89,7 +120,7 @@ impl InitialData {
                 Some((user.name, user.container.persistent_volumes().find(|mount| mount.name == *name)?))
             });
             let Some((user, mount)) = users.next() else { continue };
-            let plan = api.plan(&deployment.request).await.map_err(|error| deployment.refused(error))?;
+            let plan = deployment.forecast(api).await?;
             let mut places = plan
                 .services
                 .iter()
@@ -154,4 +185,14 @@ pub(super) fn check_cleaning(deployment: &Deployment) -> Result<(), CliError> {
         .hint(format!(
             "close its ports, or remove it from the `depends_on` of `{name}`; don't use `--no-deps`"
         )))
+}
+
+/// Lists the variables that the deploy takes from a `.env` that the command line doesn't name.
+fn local_variables(deployment: &Deployment) -> String {
+    let project = deployment.compose.as_ref().filter(|_| deployment.reads_default_env_file);
+    let Some(local) = project.map(|it| it.model.local_variables()).filter(|local| !local.is_skipped) else {
+        return String::new();
+    };
+    let used = local.values.iter().filter(|(name, _)| !local.overridden.contains(*name));
+    choices::list(used.map(|(name, value)| choices::variable(name, value)))
 }

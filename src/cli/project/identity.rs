@@ -1,23 +1,32 @@
 //! Keeps a Compose file from acting on another project that has the same name in the cluster.
 
+use mill_compose::Model;
 use mill_model::ProjectName;
 use mill_model::compose::{DeployedProject, ProjectOrigin};
 
+use super::finding::{Finding, FindingKind};
+use super::policy::Audience;
+use super::review::Review;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::ui::Ui;
 
-/// Asks for confirmation if the deployed project seems to come from other files. Refuses one with another name.
+/// Asks a command that has no plan for confirmation.
 pub(crate) fn confirm(
     ui: &mut Ui<'_>,
     project: &ProjectName,
-    model: &mill_compose::Model,
+    model: &Model,
     yes: bool,
 ) -> Result<(), CliError> {
-    let Some(doubt) = doubt(project, &model.origin(), model.deployed())? else { return Ok(()) };
-    ui.confirm(&format!("{doubt}. Change that project anyway?"), yes).map_err(|error| {
-        error.hint("give this project its own `name:` in the file, or add `--yes` if it is the same project")
-    })
+    let mut review = Review::new(Audience::of(ui, yes), "Change that project anyway?");
+    review.accept(ui, finding(project, model)?.as_slice())
+}
+
+/// Returns a finding if the deployed project seems to come from other files. Refuses one with another name.
+pub(super) fn finding(project: &ProjectName, model: &Model) -> Result<Option<Finding>, CliError> {
+    let hint = "unless it is the same project, give this one its own `name:` in the file";
+    let doubt = doubt(project, &model.origin(), model.deployed())?;
+    Ok(doubt.map(|doubt| Finding::new(FindingKind::OtherDirectory, doubt).hint(hint)))
 }
 
 fn doubt(

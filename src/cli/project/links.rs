@@ -1,4 +1,4 @@
-//! Asks before a deploy uploads files from outside of the project, to which symbolic links lead.
+//! Finds the files from outside of the project that a deploy would upload, because symbolic links lead to them.
 //!
 //! # Why
 //! Under Docker, a link within a mount is resolved in the container. An upload resolves it on the client, with the user's
@@ -7,62 +7,46 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use mill_api::Api;
 use mill_compose::SecretOrigin;
 use mill_local::checkout::{OutsideLink, outside_link};
 use mill_model::{ProjectSpec, SecretName};
 
+use super::finding::{Finding, FindingKind};
+use crate::attachments;
 use crate::config_file::Deployment;
-use crate::error::CliError;
-use crate::exit::Exit;
-use crate::ui::{Ui, count};
-use crate::workload::deployed_spec;
-use crate::{attachments, escape};
+use crate::ui::count;
 
 /// Links that a warning names. One link to a directory can lead to a thousand files.
 const LINKS_SHOWN: usize = 5;
 
-/// Fails unless the user consents. Without a terminal, only private files need that.
-pub(crate) async fn confirm(
-    ui: &mut Ui<'_>,
-    api: &Api,
-    deployment: &Deployment,
-    yes: bool,
-) -> Result<(), CliError> {
-    let links = warn(ui, api, deployment).await?;
-    match links.first() {
-        Some(_) if ui.asks.is_some() => ui.confirm("Upload these files?", yes),
-        Some(link) if link.is_private && !yes => {
-            Err(CliError::new(Exit::Refused, format!("the private file {} isn't uploaded", shown(&link.target)))
-                .because("it is outside of the project, and only a symbolic link leads to it")
-                .hint("remove the link, mount the file by its own relative path, or deploy with `--yes`; nothing was changed"))
-        }
-        _ => Ok(()),
-    }
+/// Lists the links whose targets the cluster doesn't have yet, the private ones first.
+pub(super) fn unconfirmed(deployment: &Deployment, deployed: Option<&ProjectSpec>) -> Vec<OutsideLink> {
+    let mut links = find(deployment);
+    links.retain(|link| {
+        !is_renewed_secret(deployment, link) && deployed.is_none_or(|spec| !is_deployed(spec, &link.target))
+    });
+    links.sort_by_key(|link| !link.is_private);
+    links
 }
 
-/// Prints the links, and returns them with the private ones first.
-pub(crate) async fn warn(
-    ui: &mut Ui<'_>,
-    api: &Api,
-    deployment: &Deployment,
-) -> Result<Vec<OutsideLink>, CliError> {
-    let mut links = find(deployment);
-    links.retain(|link| !is_renewed_secret(deployment, link));
-    if !links.is_empty()
-        && let Some(deployed) = deployed_spec(api, &deployment.spec.name).await?
-    {
-        links.retain(|link| !is_deployed(&deployed, &link.target));
-    }
-    links.sort_by_key(|link| !link.is_private);
-    for OutsideLink { path, target, .. } in links.iter().take(LINKS_SHOWN) {
+pub(super) fn findings(links: &[OutsideLink], deployment: &Deployment) -> Vec<Finding> {
+    let describe = |OutsideLink { path, target, is_private }: &OutsideLink| {
         let path = path.strip_prefix(&deployment.directory).unwrap_or(path);
-        ui.say(&format!("warning: {} links to {}, outside of the project", shown(path), shown(target)))?;
-    }
+        let message = format!("{} links to {}, outside of the project", path.display(), target.display());
+        if *is_private {
+            Finding::new(FindingKind::PrivateLink, message)
+                .detail("that file is private, and would be uploaded")
+                .hint("remove the link, or mount the file by its own relative path")
+        } else {
+            Finding::new(FindingKind::OutsideLink, message)
+        }
+    };
+    let mut findings: Vec<Finding> = links.iter().take(LINKS_SHOWN).map(describe).collect();
     if links.len() > LINKS_SHOWN {
-        ui.say(&format!("warning: links lead to {} there", count(links.len() - LINKS_SHOWN, "more file")))?;
+        let message = format!("links lead to {} there", count(links.len() - LINKS_SHOWN, "more file"));
+        findings.push(Finding::new(FindingKind::OutsideLink, message));
     }
-    Ok(links)
+    findings
 }
 
 /// Adds the targets of the confirmed links to the request's origin.
@@ -138,8 +122,4 @@ fn is_deployed(deployed: &ProjectSpec, target: &Path) -> bool {
     let [local] = local.as_slice() else { return false };
     let files = deployed.containers().flat_map(|container| &container.options.files);
     files.flat_map(|file| &file.entries).any(|entry| entry.content == local.content)
-}
-
-fn shown(path: &Path) -> String {
-    escape::line(&path.to_string_lossy())
 }

@@ -1,20 +1,33 @@
 //! Changes a project: the one implementation of the commands that both `mill` and `mill compose` have.
 //!
-//! The front ends read their options, choose the services and print the summary.
+//! A command states its [`intent`]. [`facts`] reads the checkout and the cluster, and [`plan`] makes a value of them.
+//! [`review`] shows its findings and asks as [`policy`] says. Then [`apply`] carries it out, or [`dry_run`] prints it.
+//! Most other modules each have one subject's facts and findings.
 
 pub(crate) mod adoption;
-pub(crate) mod changes;
-pub(crate) mod choices;
+pub(crate) mod apply;
+mod changes;
+mod choices;
+mod commits;
 pub(crate) mod containers;
 mod data;
 pub(crate) mod down;
-pub(crate) mod dry_run;
+mod dry_run;
 mod exited;
+pub(crate) mod facts;
+pub(crate) mod finding;
+mod forecast;
 pub(crate) mod identity;
+pub(crate) mod intent;
 pub(crate) mod known_warnings;
 pub(crate) mod links;
-pub(crate) mod mounts;
+mod mounts;
+mod passwords;
+pub(crate) mod plan;
+pub(crate) mod planner;
+pub(crate) mod policy;
 mod reload;
+pub(crate) mod review;
 pub(crate) mod rollback;
 pub(crate) mod run_state;
 mod scaling;
@@ -22,7 +35,6 @@ pub(crate) mod server_files;
 pub(crate) mod sidecars;
 pub(crate) mod stop_hooks;
 pub(crate) mod twin;
-pub(crate) mod up;
 mod up_options;
 
 pub(crate) use self::up_options::{UpOptions, parse_scale};

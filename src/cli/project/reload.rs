@@ -1,13 +1,21 @@
 //! Uploads the current contents of the files that a service mounts from its Compose project, for a restart.
 
+use mill_api::Api;
 use mill_api::deploys::DeployRequest;
 use mill_compose::SecretOrigin;
 use mill_model::Workload;
 
-use super::{links, mounts};
-use crate::config_file::{ComposeFiles, Deployment, FileArgs};
+use super::UpOptions;
+use super::facts::Facts;
+use super::finding::FindingKind;
+use super::intent::{Goal, Intent};
+use super::plan::Plan;
+use super::planner::Planner;
+use super::policy::Audience;
+use super::review::{self, Review};
+use crate::config_file::{ComposeFiles, Deployment, FileArgs, Format};
 use crate::error::CliError;
-use crate::image::PendingFiles;
+use crate::image::BuildArgs;
 use crate::invocation::Invocation;
 use crate::ui::Ui;
 
@@ -18,20 +26,35 @@ pub(super) async fn prepare(
     files: Option<ComposeFiles>,
     service: &Workload,
 ) -> Result<Option<DeployRequest>, CliError> {
-    let reason = match read_service(files, invocation, service).await {
-        None => return Ok(None),
-        Some(Err(error)) => error.message,
-        Some(Ok(deployment)) => {
-            mounts::warn_of_undeployed(ui, &deployment)?;
-            let Some(mut deployment) = with_mounted_files(deployment, service) else { return Ok(None) };
-            let api = invocation.api()?;
-            let upload = async {
-                links::confirm(ui, &api, &deployment, false).await?;
-                PendingFiles::find(&api, &mut deployment).await?.upload(ui, &api, &mut deployment).await
-            };
-            match upload.await {
+    let Some((mut files, key)) = files.and_then(|files| find(files, service)) else { return Ok(None) };
+    files.request.skips_dependencies = true;
+    let options = UpOptions::of(vec![key], None, BuildArgs::default());
+    let intent =
+        Intent { invocation, goal: Goal::Restart, audience: Audience::of(ui, false), options: &options };
+    let planner =
+        Planner { intent, file: &FileArgs::default(), format: Format::Compose(Box::new(files)), watch: None };
+    let api = invocation.api()?;
+
+    let planned = async {
+        let mut deployment = planner.read().await?;
+        let is_uploaded = keep_mounted_files(&mut deployment, service);
+        let plan = Plan::new(Facts::gather(&intent, &api, deployment).await?, &intent)?;
+        Ok::<_, CliError>((plan, is_uploaded))
+    };
+    let reason = match Box::pin(planned).await {
+        Err(error) => error.message,
+        Ok((plan, is_uploaded)) => {
+            plan.require_no_refusal()?;
+            if !is_uploaded {
+                review::print(
+                    ui,
+                    plan.findings.iter().filter(|finding| finding.kind == FindingKind::Warning),
+                )?;
+                return Ok(None);
+            }
+            match upload(ui, &api, plan, intent.audience).await {
+                Ok(request) => return Ok(Some(request)),
                 Err(error) => error.in_a_line(),
-                Ok(()) => return Ok(Some(deployment.request)),
             }
         }
     };
@@ -43,31 +66,38 @@ pub(super) fn warn(ui: &mut Ui<'_>, service: &Workload, reason: &str) -> Result<
     ui.say(&format!("warning: {service} restarts without any edits of its mounted files: {reason}; run `mill up` to deploy them"))
 }
 
-/// Converts the service. `None` if the files here don't define it.
-async fn read_service(
-    files: Option<ComposeFiles>,
-    invocation: &Invocation,
-    service: &Workload,
-) -> Option<Result<Deployment, CliError>> {
-    let mut files = files?;
-    let model = files.read().ok().filter(|model| model.project().as_ref() == Some(&service.project))?;
-    let key = model.summaries().into_iter().find(|summary| summary.name == service.name)?.key;
-    files.request.skips_dependencies = true;
-    Some(FileArgs::default().read_compose(files, &[key], invocation).await)
+async fn upload(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    mut plan: Plan,
+    audience: Audience,
+) -> Result<DeployRequest, CliError> {
+    plan.submit_to(ui, &mut Review::new(audience, "Upload these files?"))?;
+    plan.builds.run(ui, api, &mut plan.deployment).await?;
+    Ok(plan.deployment.request)
 }
 
-/// Returns the deployment, if the service mounts local files and was deployed from this directory.
-fn with_mounted_files(mut deployment: Deployment, service: &Workload) -> Option<Deployment> {
-    let Deployment { request, spec, compose, .. } = &mut deployment;
-    let project = compose.as_ref()?;
+/// Returns the files with the service's key. `None` if they don't define it.
+fn find(files: ComposeFiles, service: &Workload) -> Option<(ComposeFiles, String)> {
+    let model = files.read().ok().filter(|model| model.project().as_ref() == Some(&service.project))?;
+    let key = model.summaries().into_iter().find(|summary| summary.name == service.name)?.key;
+    Some((files, key))
+}
+
+/// Leaves only the secrets of files in the request. Returns true if the service mounts local files, and was deployed from this
+/// directory.
+fn keep_mounted_files(deployment: &mut Deployment, service: &Workload) -> bool {
+    let Deployment { request, spec, compose: Some(project), .. } = deployment else { return false };
     let secrets = &project.conversion.secrets;
     request
         .secrets
         .retain(|name, _| secrets.get(name).is_some_and(|it| matches!(it.origin, SecretOrigin::File(_))));
-    let is_from_here =
-        project.model.deployed().origin.as_ref()?.directory == project.model.origin().directory;
+
+    let origin = project.model.deployed().origin.as_ref();
+    let is_from_here = origin.is_some_and(|origin| origin.directory == project.model.origin().directory);
     let has_files =
         !(request.files.is_empty() && request.file_images.is_empty() && request.secrets.is_empty());
-    let (_, container, _) = spec.workloads().find(|(name, ..)| **name == service.name)?;
-    (is_from_here && has_files && container.follows_docker()).then_some(deployment)
+    let follows_docker =
+        spec.workloads().any(|(name, container, _)| *name == service.name && container.follows_docker());
+    is_from_here && has_files && follows_docker
 }

@@ -13,9 +13,9 @@ use mill_model::{Digest, SecretBox};
 use serde::{Deserialize, Serialize};
 
 use super::adoption::secret_of;
+use super::finding::{Finding, FindingKind};
 use crate::config_file::Deployment;
 use crate::error::CliError;
-use crate::ui::Ui;
 
 const SECRET: &str = "mill.adopted-files";
 
@@ -47,35 +47,29 @@ pub(crate) async fn record(
     Ok(())
 }
 
-/// Returns true if the user has accepted other files. `directory` is the working directory.
-pub(crate) async fn confirm(
-    ui: &mut Ui<'_>,
+/// Describes the ways in which this checkout differs from the server's files. `directory` is the working directory.
+pub(super) async fn differences(
     api: &Api,
     deployment: &Deployment,
     directory: &Path,
-    yes: bool,
-) -> Result<bool, CliError> {
+) -> Result<Vec<String>, CliError> {
     if !deployment.compose.as_ref().is_some_and(|project| project.model.deployed().has_secret(SECRET)) {
-        return Ok(false);
+        return Ok(vec![]);
     }
     let project = &deployment.spec.name;
     let stored = api.secret_value(&secret_of(project, SECRET)?, None).await?;
     let server: ServerFiles = serde_json::from_slice(stored.bytes().expose()).unwrap_or_default();
-    let differences = server.differences(&digests(deployment, directory));
-    if differences.is_empty() {
-        return Ok(false);
-    }
-
-    ui.say(&format!(
-        "warning: {project} was adopted with other files: {}",
-        crate::escape::line(&differences.join("; "))
-    ))?;
-    ui.confirm("Replace the server's settings with this checkout's?", yes)
-.map_err(|error| error.hint("copy the server's files here and name its Compose files with `-f`, or replace them with `mill up --yes`"))?;
-    Ok(true)
+    Ok(server.differences(&digests(deployment, directory)))
 }
 
-pub(crate) async fn forget(api: &Api, deployment: &Deployment) -> Result<(), CliError> {
+pub(super) fn finding(differences: &[String], deployment: &Deployment) -> Option<Finding> {
+    let message =
+        format!("{} was adopted with other files: {}", deployment.spec.name, differences.join("; "));
+    let hint = "copy the server's files here and name its Compose files with `-f`, or replace them with `mill up --yes`";
+    (!differences.is_empty()).then(|| Finding::new(FindingKind::ServerFiles, message).hint(hint))
+}
+
+pub(super) async fn forget(api: &Api, deployment: &Deployment) -> Result<(), CliError> {
     api.delete_secret(&secret_of(&deployment.spec.name, SECRET)?).await?;
     Ok(())
 }

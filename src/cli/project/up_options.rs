@@ -88,15 +88,15 @@ impl UpOptions {
             }
             Format::Config(_) => return Ok(()),
         };
-        let mut changes = ComposeChanges { skips_dependencies: self.no_deps, overrides: None };
+        files.request.skips_dependencies |= self.no_deps;
         if !self.scale.is_empty() {
             let known = files.read()?.summaries();
             let scaled = self.scale.iter().map(|(name, count)| {
                 Ok((find_service(&known, name)?.key.clone(), json!({"deploy": {"replicas": count}})))
             });
-            changes.overrides = Some(json!({"services": scaled.collect::<Result<Map<_, _>, CliError>>()?}));
+            let overrides = Some(json!({"services": scaled.collect::<Result<Map<_, _>, CliError>>()?}));
+            files.change(&ComposeChanges { skips_dependencies: self.no_deps, overrides });
         }
-        files.change(&changes);
         Ok(())
     }
 

@@ -72,13 +72,19 @@ pub(crate) fn progress(running: RunningBackup) -> String {
     }
 }
 
-/// Lists the store. The node refuses with `Deadline` for as long as its first listing makes progress.
+/// Lists the store, and shows the progress of a first listing.
 pub(crate) async fn stored(ui: &mut Ui<'_>, api: &Api) -> Result<Vec<StoredBackup>, CliError> {
+    list_stored(api, |progress| ui.say(progress)).await
+}
+
+/// The node refuses with `Deadline` for as long as its first listing makes progress.
+pub(crate) async fn list_stored(
+    api: &Api,
+    mut report: impl FnMut(&str) -> Result<(), CliError>,
+) -> Result<Vec<StoredBackup>, CliError> {
     loop {
         match api.call(LIST, &(), &()).await {
-            Err(ClientError::Refused(refused)) if refused.code == Code::Deadline => {
-                ui.say(&refused.message)?;
-            }
+            Err(ClientError::Refused(refused)) if refused.code == Code::Deadline => report(&refused.message)?,
             listed => return Ok(listed?),
         }
     }

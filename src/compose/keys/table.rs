@@ -124,7 +124,7 @@ pub(crate) const KEYS: &[Key] = keys! {
         "devices" Maps(Form(device)), Honoured("Either a device at the same path with all permissions, or a CDI kind. An admin must deploy devices first.");
         "gpus" Maps(Form(gpus)), Honoured("NVIDIA GPUs through CDI, for the service's exclusive use. `all` means one GPU.");
         "platform" Text, Honoured("Each node pulls the image for its own CPU architecture. Operating systems other than Linux are errors.");
-        "pull_policy" Text, Honoured("`missing` and `never` keep the image that was last pulled or deployed. Without one, `never` needs a [local image](compose-images.md#local-images). Any policy except `build` and `never` pulls `image` instead of building it.");
+        "pull_policy" Text, Honoured("`missing` and `never` keep the image that was last pulled or deployed. Without one, `never` needs a [local image](compose-images.md#local-images). With `build`, it decides between [a build and a pull](compose-images.md#builds).");
         "labels" Pairs, Honoured("Host labels of Traefik can [become routes](compose-volumes.md#dockers-socket). Other labels are ignored.");
         "logging" Map(No), SAME;
         "x-mill" Any, Honoured("See [The `x-mill` extension](#the-x-mill-extension).");

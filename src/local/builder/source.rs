@@ -158,7 +158,7 @@ mod tests {
         write("a", "1");
         write("b.log", "1");
         assert_eq!(source_digest(&spec, &[]).as_ref(), Some(&first));
-        let mut seen = BTreeSet::from([first.clone()]);
+        let mut seen = BTreeSet::from([first]);
         let changes: [&dyn Fn(); 5] = [
             &|| write("a", "2"),
             &|| write("Dockerfile", "FROM base AS x"),

@@ -124,26 +124,28 @@ impl Checker {
         }
         self.check_isolation(environment, &before)?;
         if let [only] = &attempts[..] {
-            self.check_refusal(only, plan, &before[&environment])?;
+            self.check_refusal(only, &before[&environment])?;
             self.check_stop(only, &before[&environment], outlived.get())?;
         }
         self.check_containers(&attempts)?;
 
         self.world.settle().await;
-        self.check_data(&attempts[0].command, &before[&environment])
+        self.check_data(&attempts[0].command, &before[&environment])?;
+        self.check_plan(&attempts, plan)
     }
 
     fn checkout_of(&self, command: &Command) -> &Checkout {
         if command.user == User::StaleLaptop { &self.stale_checkout } else { &self.checkout }
     }
 
-    /// Runs `mill plan` before an `up` that the user won't decline.
-    async fn plan(&self, command: &Command) -> Option<Exit> {
-        if !matches!(command.verb, Verb::Up { .. }) || !command.consents {
+    /// Runs `mill plan` before an `up` that no person will decline. Returns true if it predicts a refusal.
+    async fn plan(&self, command: &Command) -> Option<bool> {
+        if !matches!(command.verb, Verb::Up { .. }) || !command.consents && command.user.has_terminal() {
             return None;
         }
         let client = self.world.client(command, self.checkout_of(command));
-        Some(client.run(&format!("plan {}", command.selector())).await.exit)
+        let Output { exit, text } = client.run(&format!("plan {}", command.selector())).await;
+        Some(exit != Exit::Ok || !command.consents && text.contains("this deploy needs confirmation"))
     }
 
     async fn attempt(&self, command: Command, fault: Option<&Fault>) -> Vec<Attempt> {
@@ -226,23 +228,22 @@ impl Checker {
         Ok(())
     }
 
-    fn check_refusal(
-        &self,
-        attempt: &Attempt,
-        plan: Option<Exit>,
-        before: &Snapshot,
-    ) -> Result<(), Violation> {
+    fn check_refusal(&self, attempt: &Attempt, before: &Snapshot) -> Result<(), Violation> {
         let Some(exit) = attempt.exit() else { return Ok(()) };
         let after = self.world.snapshot(attempt.command.environment);
         let is_refused = exit != Exit::Ok && !crashes(&attempt.command);
         self.ensure(!is_refused || after == *before, Promise::RefusalChangesNothing, || {
             format!("the project has changed from {before:?} to {after:?}")
-        })?;
-        self.ensure(
-            plan.is_none_or(|plan| (plan != Exit::Ok) == is_refused),
-            Promise::RefusalChangesNothing,
-            || format!("`plan` had the exit code {plan:?}"),
-        )
+        })
+    }
+
+    fn check_plan(&self, attempts: &[Attempt], predicts_refusal: Option<bool>) -> Result<(), Violation> {
+        let ([only], Some(predicted)) = (attempts, predicts_refusal) else { return Ok(()) };
+        let Some(exit) = only.exit() else { return Ok(()) };
+        let is_refused = exit != Exit::Ok && !crashes(&only.command);
+        self.ensure(predicted == is_refused, Promise::RefusalChangesNothing, || {
+            format!("`plan` predicted a refusal: {predicted}")
+        })
     }
 
     fn check_stop(&self, attempt: &Attempt, before: &Snapshot, outlived: bool) -> Result<(), Violation> {

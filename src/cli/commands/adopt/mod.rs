@@ -34,6 +34,8 @@ use crate::exit::Exit;
 use crate::invocation::Invocation;
 use crate::machines::{self, SshArgs};
 use crate::names::parse_project;
+use crate::project::policy::Audience;
+use crate::project::review::{self, Review};
 use crate::ui::Ui;
 
 /// Take over a running Docker Compose project
@@ -126,11 +128,11 @@ async fn on_node(
     plan::check_new(&api, project).await?;
     let docker = RunningProject::find(project).await?;
     let plan = Box::pin(AdoptionPlan::make(invocation, &api, docker, node, socket)).await?;
-    plan.show(ui)?;
+    plan.deployment.draw_warnings(ui)?;
     if args.dry_run {
-        return Ok(());
+        return review::print(ui, &plan.findings);
     }
-    ui.confirm(&question(project), args.yes)?;
+    Review::new(Audience::of(ui, args.yes), question(project)).accept(ui, &plan.findings)?;
     let timeout = std::time::Duration::from_secs(args.wait_timeout.into());
     Box::pin(switch::run(ui, &api, plan, timeout)).await
 }

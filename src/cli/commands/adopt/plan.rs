@@ -15,12 +15,16 @@ use super::journal::Journal;
 use super::storage::StoragePlan;
 use crate::config_file::Deployment;
 use crate::error::CliError;
-use crate::escape;
 use crate::exit::Exit;
 use crate::invocation::Invocation;
+use crate::project::UpOptions;
 use crate::project::down::volumes_of;
+use crate::project::facts::Facts;
+use crate::project::finding::{Finding, FindingKind};
+use crate::project::intent::{Goal, Intent};
+use crate::project::plan::{Plan, Step};
+use crate::project::policy::Audience;
 use crate::project::twin::{self, find};
-use crate::ui::Ui;
 
 /// Directories whose files no program expects to keep.
 const DISPOSABLE: [&str; 7] = ["/dev", "/run", "/tmp", "/var/cache", "/var/log", "/var/run", "/var/tmp"];
@@ -33,7 +37,8 @@ pub(super) struct AdoptionPlan {
     pub(super) deployment: Deployment,
     pub(super) storage: StoragePlan,
     pub(super) node: NodeName,
-    warnings: Vec<String>,
+    pub(super) steps: Vec<Step>,
+    pub(super) findings: Vec<Finding>,
 }
 
 /// Refuses a project of which Mill has containers or data. Docker's data may be older.
@@ -89,8 +94,13 @@ impl AdoptionPlan {
             .workloads()
             .map(|(service, ..)| (service.clone(), placeholder(service)))
             .collect();
-        let plan = api.plan(&deployment.request).await.map_err(|error| deployment.refused(error))?;
-        if plan.is_refused() {
+        let options = UpOptions::default();
+        // Only a deploy from a terminal is planned differently.
+        let intent = Intent { invocation, goal: Goal::Adopt, audience: Audience::Script, options: &options };
+        let Plan { deployment, steps, mut findings, forecast, rejection, .. } =
+            Plan::new(Box::pin(Facts::gather(&intent, api, deployment)).await?, &intent)?;
+        rejection.map_or(Ok(()), Err)?;
+        if forecast.is_some_and(|forecast| forecast.is_refused()) {
             return Err(refused()
                 .because("some replicas can't be scheduled")
                 .hint("`mill plan` in the project's directory shows why; nothing was changed"));
@@ -105,61 +115,71 @@ impl AdoptionPlan {
                 format!("Mill's ports don't bypass the firewall as Docker's do; first run `{command}`")
             }));
         }
-        Ok(Self { docker, deployment, storage, node, warnings })
+        findings.extend(warnings.into_iter().map(|warning| Finding::new(FindingKind::Warning, warning)));
+        findings.push(outage(&name));
+
+        let mut plan = Self { docker, deployment, storage, node, steps, findings };
+        plan.findings.push(plan.summary());
+        Ok(plan)
     }
 
-    pub(super) fn show(&self, ui: &mut Ui<'_>) -> Result<(), CliError> {
-        let Self { docker, deployment, storage, node, warnings } = self;
-        let Deployment { spec, compose: Some(project), .. } = deployment else { return Ok(()) };
-        deployment.draw_warnings(ui)?;
-        ui.say(&format!(
-            "{} runs under Docker on {node}, from {}",
-            spec.name,
-            docker.files.directory.display()
-        ))?;
+    fn summary(&self) -> Finding {
+        let Self { docker, deployment, storage, node, .. } = self;
+        let spec = &deployment.spec;
+        let message =
+            format!("{} runs under Docker on {node}, from {}", spec.name, docker.files.directory.display());
+        let mut summary = Finding::new(FindingKind::Note, message);
+        let Some(project) = &deployment.compose else { return summary };
         let mut row = |subject: &str, items: Vec<String>, note: &str| {
-            if items.is_empty() {
-                return Ok(());
+            if !items.is_empty() {
+                summary.details.push(format!("{subject:<11}{} ({note})", items.join(", ")));
             }
-            ui.say(&format!("  {subject:<11}{} ({note})", escape::line(&items.join(", "))))
         };
 
-        row("files", strings(project.model.file_names()), "read on the node")?;
+        row("files", strings(project.model.file_names()), "read on the node");
         row(
             "services",
             strings(spec.workloads().map(|(name, ..)| name)),
             "with the images that they run now",
-        )?;
-        row("left out", strings(&project.conversion.kept), "not running")?;
+        );
+        row("left out", strings(&project.conversion.kept), "not running");
         let defined = project.model.summaries();
         row(
             "dropped",
             strings(docker.files.services.iter().filter(|key| defined.iter().all(|it| it.key != **key))),
             "stopped, and not run by Mill",
-        )?;
+        );
         for (name, copy) in &storage.copies {
             let source = copy.owner.as_ref().map_or_else(
                 || copy.docker_name.clone(),
                 |owner| format!("{} of {}", owner.path, owner.service),
             );
-            row("volume", vec![source], &format!("copied to {}/{name}", spec.name))?;
+            row("volume", vec![source], &format!("copied to {}/{name}", spec.name));
         }
-        row("unused", storage.unused.clone(), "not copied")?;
-        row("paths", strings(&storage.in_place), "used in place")?;
-        row("variables", strings(project.model.local_variables().values.keys()), "stored in the cluster")?;
+        row("unused", storage.unused.clone(), "not copied");
+        row("paths", strings(&storage.in_place), "used in place");
+        row("variables", strings(project.model.local_variables().values.keys()), "stored in the cluster");
         let ports = spec.services.iter().flat_map(|service| &service.listen).filter(|port| !port.loopback);
         row(
             "ports",
             strings(ports.map(|port| port.label())),
             "open on every node; DOCKER-USER rules don't apply",
-        )?;
+        );
         row(
             "routes",
             strings(spec.services.iter().flat_map(|service| &service.routes).map(|route| &route.host)),
             "served by every node",
-        )?;
-        warnings.iter().try_for_each(|warning| ui.say(&format!("warning: {}", escape::line(warning))))
+        );
+        summary
     }
+}
+
+/// Returns the finding for which each adoption needs consent.
+fn outage(project: &ProjectName) -> Finding {
+    Finding::new(
+        FindingKind::Adoption,
+        format!("{project} is offline from the stop of Docker's containers until Mill's are healthy"),
+    )
 }
 
 /// Describes the files and ports that a container has, and its replacement won't.

@@ -6,7 +6,7 @@ use mill_api::allocs::AllocQuery;
 use mill_api::deploys::{Deploy, DeployState};
 use mill_api::transfers::CANCEL;
 use mill_api::{Api, ClientError, Code};
-use mill_compose::{DockerSocket, Variables};
+use mill_compose::DockerSocket;
 use mill_local::docker::{self, Container};
 use mill_local::signal::{SignalKind, signal};
 use mill_model::{ProjectName, VolumeId};
@@ -25,7 +25,7 @@ use crate::image::PendingFiles;
 use crate::invocation::Invocation;
 use crate::project::adoption::SECRET;
 use crate::project::down::volumes_of;
-use crate::project::{links, mounts, server_files, twin};
+use crate::project::{apply, links, server_files, twin};
 use crate::readiness::{self, Patience};
 use crate::ui::{Ui, count, duration, transfer};
 use crate::workload::deployed_spec;
@@ -124,7 +124,7 @@ async fn start(
 
     ui.say(&format!("stopped them in {}; copying the last changes", duration(stopped_at.elapsed())))?;
     copies.finish().await?;
-    mounts::prepare(ui, api, &plan.deployment).await?;
+    apply::run_steps(ui, api, &plan.deployment, &plan.steps).await?;
     check_stopped(journal).await?;
     let deadline = Instant::now() + patience;
     deploy_unpublished(ui, api, &plan.deployment, patience).await?;
@@ -188,16 +188,10 @@ async fn publish(
         .as_ref()
         .map(|project| project.model.local_variables().values.clone())
         .unwrap_or_default();
-    let add = |stored: &mut Variables| {
-        for (name, value) in &variables {
-            stored.entry(name.clone()).or_insert_with(|| value.clone());
-        }
-        Ok(())
-    };
 
     let steps = async {
         if !variables.is_empty() {
-            variables::change(api, &journal.project, add).await?;
+            variables::add(api, &journal.project, &variables).await?;
         }
         let deploy = api.deploy(&deployment.request).await.map_err(|error| deployment.refused(error))?;
         await_success(api, deploy).await?;

@@ -211,7 +211,6 @@ pub(super) async fn build(ui: &mut Ui<'_>, target: &Target<'_>, args: &BuildArgs
     deployment.request.file_images.clear();
     let api = target.invocation.api()?;
     let builds = PendingBuilds::find(
-        ui,
         &api,
         target.invocation.shell(),
         &mut deployment,

@@ -15,14 +15,20 @@ use super::inside::service_and_command;
 use super::run_changes::{ServiceChanges, refuse_foreign_volumes, refuse_writable_paths};
 use super::run_ports::PortArgs;
 use super::{Target, one_offs, up};
-use crate::config_file::{ComposeChanges, Deployment, FileArgs, Pull, PullPolicy, find_service};
+use crate::config_file::{ComposeChanges, Deployment, FileArgs, Format, PullPolicy, find_service};
 use crate::error::CliError;
 use crate::exec::task_input::InputMode;
 use crate::exec::terminal;
-use crate::image::{BuildArgs, PendingBuilds};
+use crate::image::BuildArgs;
 use crate::membership::connect;
+use crate::project::containers::ComposeOptions;
+use crate::project::intent::{Goal, Intent};
 use crate::project::known_warnings::KnownWarnings;
-use crate::project::{UpOptions, links, mounts, server_files, sidecars, twin};
+use crate::project::plan::{Plan, Step};
+use crate::project::planner::Planner;
+use crate::project::policy::Audience;
+use crate::project::review::Review;
+use crate::project::{UpOptions, apply, sidecars};
 use crate::readiness::{self, Patience};
 use crate::ui::Ui;
 use crate::ui::stderr::on_stderr;
@@ -121,10 +127,13 @@ async fn started(api: &Api, mut task: Task) -> Result<Task, CliError> {
     Ok(task)
 }
 
-/// Converts the service with the changes of the command line.
-async fn read(target: &Target<'_>, service: &ServiceSummary, args: &RunArgs) -> Result<Deployment, CliError> {
+/// Returns the files with the changes of the command line.
+async fn changed_files(
+    target: &Target<'_>,
+    service: &ServiceSummary,
+    args: &RunArgs,
+) -> Result<(FileArgs, Format), CliError> {
     let mut files = target.files()?;
-    files.request.builds = args.build.reusing_latest().policy();
     // The conversion reports why the cluster's variables are unknown.
     let has_state = files.look_up(target.invocation).await.is_ok();
     let model = files.read()?;
@@ -147,9 +156,7 @@ async fn read(target: &Target<'_>, service: &ServiceSummary, args: &RunArgs) -> 
 
     let overrides = args.changes.file(&files, &model, service, service_and_command(&args.words).1)?;
     files.change(&ComposeChanges { skips_dependencies: true, overrides: Some(overrides) });
-    FileArgs::granting(granted)
-        .read_compose(files, std::slice::from_ref(&service.key), target.invocation)
-        .await
+    Ok((FileArgs::granting(granted), Format::Compose(Box::new(files))))
 }
 
 async fn begin(
@@ -162,9 +169,13 @@ async fn begin(
     let service = find_service(&target.services, service_and_command(&args.words).0)?;
     let name = args.name.as_deref().map(|name| in_mill(name).parse()).transpose();
     let name = name.map_err(|error| CliError::usage("`--name` isn't a valid name").source(&error))?;
-    let mut deployment = Box::pin(read(target, service, args)).await?;
+    let (file, format) = Box::pin(changed_files(target, service, args)).await?;
+    let options = UpOptions::of(vec![service.key.clone()], args.pull, args.build);
+    let audience = Audience::of(ui, false);
+    let intent = Intent { invocation: target.invocation, goal: Goal::Run, audience, options: &options };
+    let planner = Planner { intent, file: &file, format, watch: None };
+    let mut deployment = planner.read().await?;
     let listeners = args.ports.listen(deployment.spec.service(&service.name), args.detach).await?;
-    deployment.choose_images(Pull { option: args.pull, keeps_by_default: true });
     let api = connect(ui, target.invocation, false).await?;
     deployment.require_state()?;
     // `up` has shown the warnings of a deployed service.
@@ -172,27 +183,16 @@ async fn begin(
     {
         KnownWarnings::of(target.invocation.shell(), &deployment).say_new(ui)?;
     }
-    target.confirm_identity(ui, false).await?;
-    twin::confirm(ui, &api, &deployment, false).await?;
-    // A run stores the secrets of its files.
-    server_files::confirm(ui, &api, &deployment, &target.invocation.shell().directory, false).await?;
-    links::confirm(ui, &api, &deployment, false).await?;
-    mounts::warn_of_undeployed(ui, &deployment)?;
-    let builds = PendingBuilds::find(
-        ui,
-        &api,
-        target.invocation.shell(),
-        &mut deployment,
-        &args.build.reusing_latest(),
-    )
-    .await?;
-    builds.run(ui, &api, &mut deployment).await?;
-    if !args.no_deps {
-        start_dependencies(ui, target, service, args).await?;
+
+    let plan = planner.plan(&api, deployment).await?;
+    let dependencies = dependencies(target, service, args);
+    let (deployment, steps) = Box::pin(prepare(ui, target, &intent, plan, &dependencies)).await?;
+    if !dependencies.services.is_empty() {
+        wait_for_dependencies(ui, &api, target, &service.key).await?;
     }
     sidecars::require_owners(&api, &deployment.spec, |name| *name == service.name).await?;
     one_offs::tidy(ui, &api, target, args.remove_orphans || target.is_set("COMPOSE_REMOVE_ORPHANS")).await?;
-    mounts::prepare(ui, &api, &deployment).await?;
+    apply::run_steps(ui, &api, &deployment, &steps).await?;
     let request = RunRequest {
         kept: !args.rm && deployment.has_run_actions(),
         config: deployment.request.clone(),
@@ -207,12 +207,43 @@ async fn begin(
     Ok(StartedRun { api, task, listeners })
 }
 
-async fn start_dependencies(
+/// Asks once for the run and its dependencies, builds the run's image, and starts them. Returns the steps that remain.
+async fn prepare(
     ui: &mut Ui<'_>,
     target: &Target<'_>,
-    service: &ServiceSummary,
-    args: &RunArgs,
-) -> Result<(), CliError> {
+    intent: &Intent<'_>,
+    plan: Plan,
+    dependencies: &UpOptions,
+) -> Result<(Deployment, Vec<Step>), CliError> {
+    let api = &target.invocation.api()?;
+    let Plan { mut deployment, builds, steps, mut findings, .. } = plan;
+    let own = ComposeOptions {
+        orphans: up::kept_orphans(target),
+        keeps_secrets: true,
+        ..ComposeOptions::default()
+    };
+    let planner = Planner {
+        intent: Intent { goal: Goal::Compose(own), options: dependencies, ..*intent },
+        file: &FileArgs::default(),
+        format: Format::Compose(Box::new(target.files()?)),
+        watch: None,
+    };
+    let has_dependencies = !dependencies.services.is_empty();
+    if has_dependencies && intent.audience == Audience::Terminal {
+        findings.extend(planner.plan(api, planner.read().await?).await?.findings);
+    }
+
+    let mut review = Review::new(intent.audience, "Run it anyway?");
+    review.accept(ui, &findings)?;
+    builds.run(ui, api, &mut deployment).await?;
+    if has_dependencies {
+        Box::pin(up::deploy(ui, target, &planner, &mut review)).await?;
+    }
+    Ok((deployment, steps))
+}
+
+/// Returns the options that deploy the dependencies. They name no service if there are none.
+fn dependencies(target: &Target<'_>, service: &ServiceSummary, args: &RunArgs) -> UpOptions {
     let is_active = |key: &String| {
         let shares_profile =
             |other: &ServiceSummary| other.profiles.iter().any(|it| service.profiles.contains(it));
@@ -220,14 +251,9 @@ async fn start_dependencies(
             && find_service(&target.services, key)
                 .is_ok_and(|other| other.is_selected || shares_profile(other))
     };
-    let services: Vec<String> =
-        service.dependencies.iter().map(|needed| needed.key.clone()).filter(is_active).collect();
-    if services.is_empty() {
-        return Ok(());
-    }
-    let options = UpOptions::of(services, args.pull, args.build);
-    up::start(ui, target, &options).await?;
-    wait_for_dependencies(ui, &target.invocation.api()?, target, &service.key).await
+    let keys = service.dependencies.iter().map(|needed| needed.key.clone());
+    let services = if args.no_deps { vec![] } else { keys.filter(is_active).collect() };
+    UpOptions::of(services, args.pull, args.build)
 }
 
 /// Waits for the dependencies of a service that have `condition: service_healthy`.

@@ -14,8 +14,11 @@ use crate::error::CliError;
 use crate::follow;
 use crate::membership::connect;
 use crate::project::containers::{ComposeOptions, Orphans};
+use crate::project::intent::{Goal, Intent};
 use crate::project::known_warnings::KnownWarnings;
-use crate::project::up::{FrontEnd, Up};
+use crate::project::planner::{BegunDeploy, Planner};
+use crate::project::policy::Audience;
+use crate::project::review::Review;
 use crate::project::{UpOptions, parse_scale};
 use crate::readiness::{self, Patience};
 use crate::ui::Ui;
@@ -123,13 +126,9 @@ pub(super) async fn create(ui: &mut Ui<'_>, target: &Target<'_>, args: &CreateAr
 }
 
 pub(super) async fn scale(ui: &mut Ui<'_>, target: &Target<'_>, args: &ScaleArgs) -> Result<(), CliError> {
-    start(ui, target, &UpOptions::scaling(args.scale.clone(), args.no_deps)).await
-}
-
-/// Deploys the selected services, and returns when they have started.
-pub(super) async fn start(ui: &mut Ui<'_>, target: &Target<'_>, options: &UpOptions) -> Result<(), CliError> {
+    let options = UpOptions::scaling(args.scale.clone(), args.no_deps);
     let own = ComposeOptions { orphans: kept_orphans(target), ..ComposeOptions::default() };
-    Box::pin(deploy(ui, target, &FileArgs::default(), options, own)).await.map(drop)
+    Box::pin(plan_and_deploy(ui, target, &FileArgs::default(), &options, own)).await.map(drop)
 }
 
 impl CreateArgs {
@@ -143,7 +142,7 @@ impl CreateArgs {
         let orphans = if removes { Orphans::Remove } else { kept_orphans(target) };
         let own = ComposeOptions { orphans, no_recreate: self.no_recreate, ..own };
         let file = FileArgs::granting(self.allowed_mounts.clone());
-        let deployed = Box::pin(deploy(ui, target, &file, &self.options, own)).await?;
+        let deployed = Box::pin(plan_and_deploy(ui, target, &file, &self.options, own)).await?;
         if let Some(FinishedDeploy { api, .. }) = &deployed {
             one_offs::tidy(ui, api, target, removes).await?;
         }
@@ -152,45 +151,55 @@ impl CreateArgs {
 }
 
 /// `None` for a dry run.
-async fn deploy(
+async fn plan_and_deploy(
     ui: &mut Ui<'_>,
     target: &Target<'_>,
     file: &FileArgs,
     options: &UpOptions,
     own: ComposeOptions,
 ) -> Result<Option<FinishedDeploy>, CliError> {
-    let up = Up {
-        invocation: target.invocation,
-        file,
-        format: Format::Compose(Box::new(target.files()?)),
-        options,
-        front_end: FrontEnd::Compose(own),
-        watch: None,
-    };
-    let mut deployment = up.read(ui).await?;
-    let known = KnownWarnings::of(target.invocation.shell(), &deployment);
-    known.say_new(ui)?;
-    if target.is_dry_run {
-        return up.dry_run(ui, &mut deployment).await.map(|()| None);
+    let audience = Audience::of(ui, options.yes);
+    let intent = Intent { invocation: target.invocation, goal: Goal::Compose(own), audience, options };
+    let planner = Planner { intent, file, format: Format::Compose(Box::new(target.files()?)), watch: None };
+    if !target.is_dry_run {
+        let mut review = Review::new(audience, "Deploy anyway?");
+        return Box::pin(deploy(ui, target, &planner, &mut review)).await.map(Some);
     }
 
-    let api = connect(ui, target.invocation, options.yes).await?;
-    let deploy = async |ui: &mut Ui<'_>| {
-        let begun = up.begin(ui, &api, &mut deployment).await?;
-        follow::begun(ui, &api, &begun, false).await?;
-        // The file's ports are the deployed ones only if its services were replaced and started.
-        if !own.no_start && !own.no_recreate {
-            ports::check(ui, &api, &deployment.spec).await?;
-        }
-        Ok::<_, CliError>((!begun.state.is_over()).then_some(begun.id))
-    };
-    let id = on_stderr(ui, deploy).await?;
-    known.remember();
-    warn_of_optional_failures(ui, &api, target, &deployment).await?;
-    Ok(Some(FinishedDeploy { api, deployment, id }))
+    let deployment = planner.read().await?;
+    KnownWarnings::of(target.invocation.shell(), &deployment).say_new(ui)?;
+    planner.plan(&target.invocation.api()?, deployment).await?.print(ui)?;
+    Ok(None)
 }
 
-fn kept_orphans(target: &Target<'_>) -> Orphans {
+/// Deploys the selected services, and returns when they have started.
+pub(super) async fn deploy(
+    ui: &mut Ui<'_>,
+    target: &Target<'_>,
+    planner: &Planner<'_>,
+    review: &mut Review,
+) -> Result<FinishedDeploy, CliError> {
+    let deployment = planner.read().await?;
+    let known = KnownWarnings::of(target.invocation.shell(), &deployment);
+    known.say_new(ui)?;
+
+    let api = connect(ui, target.invocation, planner.intent.options.yes).await?;
+    let deploy = async |ui: &mut Ui<'_>| {
+        let BegunDeploy { deployment, deploy } = planner.deploy_after(ui, &api, deployment, review).await?;
+        follow::begun(ui, &api, &deploy, false).await?;
+        // The file's ports are the deployed ones only if its services were replaced and started.
+        if !matches!(planner.intent.goal, Goal::Compose(own) if own.no_start || own.no_recreate) {
+            ports::check(ui, &api, &deployment.spec).await?;
+        }
+        Ok::<_, CliError>((deployment, (!deploy.state.is_over()).then_some(deploy.id)))
+    };
+    let (deployment, id) = on_stderr(ui, deploy).await?;
+    known.remember();
+    warn_of_optional_failures(ui, &api, target, &deployment).await?;
+    Ok(FinishedDeploy { api, deployment, id })
+}
+
+pub(super) fn kept_orphans(target: &Target<'_>) -> Orphans {
     if target.is_set("COMPOSE_IGNORE_ORPHANS") { Orphans::Ignore } else { Orphans::Warn }
 }
 

@@ -1,0 +1,148 @@
+//! Reads all that a plan needs from the checkout and the cluster, and completes the request. It changes nothing.
+
+use std::collections::BTreeSet;
+
+use mill_api::Api;
+use mill_api::adoption::DockerProject;
+use mill_api::allocs::{Alloc, AllocQuery};
+use mill_api::plan::Plan as Forecast;
+use mill_local::checkout::OutsideLink;
+use mill_model::{ProjectSpec, WorkloadName};
+
+use super::choices::Proposal;
+use super::commits::{self, UndoneCommit};
+use super::containers::{self, ComposeOptions};
+use super::data::{self, InitialData};
+use super::intent::{Goal, Intent};
+use super::mounts::NodePaths;
+use super::policy::Audience;
+use super::{links, server_files, twin};
+use crate::config_file::{Deployment, OfferedGrant};
+use crate::error::CliError;
+use crate::image::PendingBuilds;
+use crate::workload::deployed_spec;
+
+pub(crate) struct Facts {
+    pub(super) deployment: Deployment,
+    /// The project's present config.
+    pub(super) deployed: Option<ProjectSpec>,
+    pub(super) allocs: Vec<Alloc>,
+    /// True if another deploy of the project is in progress.
+    pub(super) is_deploying: bool,
+    /// The deployed services that the file doesn't define, and that stay.
+    pub(super) orphans: BTreeSet<WorkloadName>,
+    pub(super) twins: Vec<DockerProject>,
+    /// The ways in which this checkout differs from the files of the project's adoption.
+    pub(super) server_files: Vec<String>,
+    pub(super) links: Vec<OutsideLink>,
+    pub(super) node_paths: NodePaths,
+    pub(super) undone_commit: Option<UndoneCommit>,
+    pub(super) builds: PendingBuilds,
+    pub(super) grants: Vec<OfferedGrant>,
+    pub(super) proposal: Proposal,
+    pub(super) initial_data: Option<InitialData>,
+    /// The cluster's dry run of the request. A run and a restart have none.
+    pub(super) forecast: Option<Result<Forecast, CliError>>,
+}
+
+impl Facts {
+    pub(crate) async fn gather(
+        intent: &Intent<'_>,
+        api: &Api,
+        mut deployment: Deployment,
+    ) -> Result<Self, CliError> {
+        deployment.require_state()?;
+        let project = deployment.spec.name.clone();
+        let mut facts = Self {
+            deployment,
+            deployed: None,
+            allocs: vec![],
+            is_deploying: false,
+            orphans: BTreeSet::new(),
+            twins: vec![],
+            server_files: vec![],
+            links: vec![],
+            node_paths: NodePaths::default(),
+            undone_commit: None,
+            builds: PendingBuilds::default(),
+            grants: vec![],
+            proposal: Proposal::default(),
+            initial_data: None,
+            forecast: None,
+        };
+        if let Some(known) = api.projects().await?.into_iter().find(|known| known.name == project) {
+            facts.is_deploying = known.deploying.is_some();
+            facts.deployed = deployed_spec(api, &project).await?;
+            facts.allocs =
+                api.allocs(&AllocQuery { project: Some(project), ..AllocQuery::default() }).await?;
+        }
+
+        facts.read_checkout(intent, api).await?;
+        if intent.goal.is_update() {
+            Box::pin(facts.complete_update(intent, api)).await?;
+        }
+        if intent.goal.is_update() || intent.goal == Goal::Adopt {
+            facts.forecast = Some(facts.deployment.forecast(api).await);
+        }
+        Ok(facts)
+    }
+
+    async fn read_checkout(&mut self, intent: &Intent<'_>, api: &Api) -> Result<(), CliError> {
+        let deployment = &mut self.deployment;
+        let shell = intent.invocation.shell();
+        self.links = links::unconfirmed(deployment, self.deployed.as_ref());
+        if intent.invocation.connection().is_on_node() {
+            self.node_paths = NodePaths::read(api, deployment, self.deployed.as_ref(), &self.allocs).await?;
+        }
+
+        match intent.goal {
+            Goal::Adopt => {}
+            Goal::Restart => self.builds = PendingBuilds::of_files(api, deployment).await?,
+            Goal::Deploy { .. } | Goal::Up | Goal::Compose(_) | Goal::Run => {
+                let is_deployed =
+                    self.is_deploying || self.deployed.iter().any(|spec| spec.workloads().next().is_some());
+                if !is_deployed {
+                    self.twins = twin::with_newer_data(api, deployment).await?;
+                }
+                self.server_files = server_files::differences(api, deployment, &shell.directory).await?;
+                self.builds = Box::pin(PendingBuilds::find(api, shell, deployment, &intent.build())).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the parts of a request that depend on the deployed project.
+    async fn complete_update(&mut self, intent: &Intent<'_>, api: &Api) -> Result<(), CliError> {
+        let deployment = &mut self.deployment;
+        if let Goal::Compose(own) = intent.goal {
+            self.orphans = own.orphans(deployment, self.deployed.as_ref());
+            deployment.request.keep.extend(self.orphans.iter().cloned());
+        }
+        if let (Goal::Compose(ComposeOptions { keeps_secrets: true, .. }), Some(deployed)) =
+            (intent.goal, &self.deployed)
+        {
+            containers::keep_secrets(&mut deployment.request, deployed);
+        }
+        links::record(deployment);
+        self.undone_commit = commits::add_to_request(api, deployment).await?;
+
+        if intent.audience == Audience::Terminal {
+            self.grants =
+                deployment.add_missing_grants(api, intent.invocation.connection().is_on_node()).await?;
+        }
+        if let Goal::Compose(own) = intent.goal {
+            own.apply(api, deployment, intent.options).await?;
+        }
+        if intent.proposes_choices() {
+            self.proposal = Proposal::make(api, deployment).await?;
+        }
+
+        data::check_cleaning(deployment)?;
+        if let Some(name) = &intent.options.data_from {
+            let source = data::source(intent.invocation.environments(), deployment, name)?;
+            self.initial_data =
+                Some(InitialData::find(api, deployment, self.deployed.as_ref(), source).await?);
+        }
+        Ok(())
+    }
+}

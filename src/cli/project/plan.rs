@@ -1,0 +1,191 @@
+//! Turns the facts about a project and the intent of a command into a plan. It does no I/O.
+
+use std::collections::BTreeMap;
+
+use mill_api::plan::Plan as Forecast;
+use mill_compose::{Seed, Variables};
+use mill_model::WorkloadName;
+use mill_model::names::VolumeName;
+
+use super::containers::{self, Orphans};
+use super::data::InitialData;
+use super::facts::Facts;
+use super::finding::{Finding, FindingKind};
+use super::intent::{Goal, Intent};
+use super::{choices, exited, forecast, identity, links, mounts, passwords, server_files, twin};
+use crate::config_file::{Deployment, OfferedGrant};
+use crate::error::CliError;
+use crate::image::PendingBuilds;
+
+/// All that a command would do to a project, and all that its user should know before.
+pub(crate) struct Plan {
+    /// The request. Its images that are still to be built are placeholders.
+    pub(crate) deployment: Deployment,
+    pub(crate) builds: PendingBuilds,
+    /// The changes between the builds and the request, in order.
+    pub(crate) steps: Vec<Step>,
+    pub(crate) findings: Vec<Finding>,
+    /// The changes that the cluster would make. A run and a restart have none.
+    pub(crate) forecast: Option<Forecast>,
+    /// The cluster's reason for refusing the request.
+    pub(crate) rejection: Option<CliError>,
+}
+
+/// A change that the request can't make itself.
+pub(crate) enum Step {
+    RestoreBackups(InitialData),
+    CopyLocalData(Vec<Seed>),
+    /// Docker creates the missing sources of bind mounts too.
+    CreateDirectories(Vec<String>),
+    /// Each volume comes with its service.
+    DeleteAnonymousVolumes(BTreeMap<VolumeName, WorkloadName>),
+    RestartExited(Vec<WorkloadName>),
+    StoreVariables(Variables),
+}
+
+impl Plan {
+    /// Fails if the files belong to another project with the same name in the cluster.
+    pub(crate) fn new(mut facts: Facts, intent: &Intent<'_>) -> Result<Self, CliError> {
+        let (mut forecast, rejection) = match facts.forecast.take() {
+            Some(Ok(forecast)) => (Some(forecast), None),
+            Some(Err(error)) => (None, Some(error)),
+            None => (None, None),
+        };
+        if let Some(forecast) = &mut forecast {
+            facts.builds.explain(forecast);
+            facts.deployment.locate_warnings(&mut forecast.warnings);
+        }
+
+        let steps = steps(&facts, intent, forecast.as_ref());
+        let mut findings = local_findings(&facts, intent.goal)?;
+        if let Some(forecast) = &forecast {
+            findings.extend(forecast::findings(forecast, &facts.deployment));
+            if forecast.is_refused()
+                && steps.iter().any(|step| matches!(step, Step::DeleteAnonymousVolumes(_)))
+            {
+                let message = format!("{} can't be deployed right now", forecast.project);
+                findings.push(
+                    Finding::new(FindingKind::UnplaceableRenewal, message).hint("`mill plan` shows why"),
+                );
+            }
+        }
+        Ok(Self { deployment: facts.deployment, builds: facts.builds, steps, findings, forecast, rejection })
+    }
+}
+
+impl Step {
+    /// Returns its lines in a printed plan.
+    pub(super) fn describe(&self) -> Vec<String> {
+        match self {
+            Self::RestoreBackups(data) => data.describe(),
+            Self::CopyLocalData(seeds) => {
+                let copied = seeds.iter().filter(|seed| !seed.is_withheld);
+                copied
+                    .map(|seed| format!("copy {} to the volume {}", seed.source.display(), seed.volume))
+                    .collect()
+            }
+            Self::CreateDirectories(paths) => paths.iter().map(|path| format!("create {path}")).collect(),
+            Self::DeleteAnonymousVolumes(volumes) => volumes
+                .iter()
+                .map(|(volume, service)| format!("remove {service}, and delete the volume {volume}"))
+                .collect(),
+            Self::RestartExited(names) => {
+                names.iter().map(|name| format!("restart {name}, which has exited")).collect()
+            }
+            Self::StoreVariables(variables) => {
+                vec![format!("store the variables {}", choices::list(variables.keys()))]
+            }
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        match self {
+            Self::RestoreBackups(data) => data.is_empty(),
+            Self::CopyLocalData(seeds) => seeds.is_empty(),
+            Self::CreateDirectories(paths) => paths.is_empty(),
+            Self::DeleteAnonymousVolumes(volumes) => volumes.is_empty(),
+            Self::RestartExited(names) => names.is_empty(),
+            Self::StoreVariables(variables) => variables.is_empty(),
+        }
+    }
+}
+
+fn steps(facts: &Facts, intent: &Intent<'_>, forecast: Option<&Forecast>) -> Vec<Step> {
+    if intent.goal == Goal::Restart {
+        return vec![];
+    }
+    let deployment = &facts.deployment;
+    let mut steps = Vec::from_iter(facts.initial_data.clone().map(Step::RestoreBackups));
+    steps.push(Step::CopyLocalData(mounts::seeds(deployment).to_vec()));
+    steps.push(Step::CreateDirectories(facts.node_paths.to_create(deployment, forecast)));
+    if let Goal::Compose(own) = intent.goal
+        && own.renews_anonymous_volumes
+    {
+        steps.push(Step::DeleteAnonymousVolumes(containers::anonymous_volumes(deployment, intent.options)));
+    }
+    if let Some(forecast) = forecast {
+        steps.push(Step::RestartExited(exited::to_restart(facts, intent.goal, forecast)));
+    }
+    steps.push(Step::StoreVariables(facts.proposal.variables.clone()));
+    steps.retain(|step| !step.is_empty());
+    steps
+}
+
+/// Returns the findings that need no answer of the cluster to the request.
+fn local_findings(facts: &Facts, goal: Goal) -> Result<Vec<Finding>, CliError> {
+    let deployment = &facts.deployment;
+    let mut findings = facts.node_paths.findings();
+    findings.extend(links::findings(&facts.links, deployment));
+    findings.extend(mounts::undeployed_files(deployment));
+    findings
+        .extend(facts.builds.warnings().map(|warning| Finding::of_warning(FindingKind::Warning, warning)));
+    match goal {
+        Goal::Restart => {
+            // A restart copies nothing, so there is nothing to decide.
+            for finding in &mut findings {
+                if matches!(finding.kind, FindingKind::FrozenCode | FindingKind::DataLeftOnNode) {
+                    finding.kind = FindingKind::Warning;
+                }
+            }
+            return Ok(findings);
+        }
+        Goal::Adopt => return Ok(findings),
+        Goal::Deploy { .. } | Goal::Up | Goal::Compose(_) | Goal::Run => {}
+    }
+
+    findings.extend(twin::findings(&facts.twins, deployment));
+    findings.extend(server_files::finding(&facts.server_files, deployment));
+    findings.extend(mounts::running_writer(deployment, &facts.allocs));
+    if let Some(project) = &deployment.compose {
+        findings.extend(identity::finding(&deployment.spec.name, &project.model)?);
+    }
+    if goal == Goal::Run {
+        return Ok(findings);
+    }
+
+    findings.extend(facts.proposal.finding(deployment));
+    findings.extend(choices::reminders(deployment));
+    findings.extend(passwords::findings(deployment, facts.deployed.as_ref()));
+    findings.extend(facts.deployed.iter().flat_map(|deployed| mounts::emptied_uploads(deployment, deployed)));
+    findings.extend(facts.undone_commit.iter().map(|undone| undone.finding()));
+    findings.extend(facts.initial_data.iter().flat_map(|data| data.findings(deployment)));
+    findings.extend(host_mounts(&facts.grants));
+    if matches!(goal, Goal::Compose(own) if own.orphans == Orphans::Warn) {
+        findings.extend(facts.orphans.iter().map(|orphan| {
+            let message =
+                format!("{orphan} isn't in the file, and keeps running; `--remove-orphans` removes it");
+            Finding::new(FindingKind::Warning, message)
+        }));
+    }
+    Ok(findings)
+}
+
+fn host_mounts(grants: &[OfferedGrant]) -> Option<Finding> {
+    let message =
+        "these services may mount paths of a node that are outside of the project, also in later deploys:";
+    let finding = Finding {
+        details: grants.iter().map(ToString::to_string).collect(),
+        ..Finding::new(FindingKind::HostMounts, message)
+    };
+    (!grants.is_empty()).then_some(finding)
+}

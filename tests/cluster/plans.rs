@@ -1,0 +1,115 @@
+//! Tests that all commands have the findings of one plan, and ask once.
+
+use std::fs;
+
+use mill_api::tokens::CreateToken;
+use mill_cli::Exit;
+use mill_model::RoleName;
+
+use super::backups::set_store;
+use super::client::{Client, only_node, run_test};
+use super::machine::TestNode;
+
+const COMPOSE: &str = "x-mill: {environments: {staging: {}}}
+services:
+  db: {image: registry.test/db:v1, volumes: ['data:/data'], environment: {PASSWORD: '${PASSWORD}'}}
+  web: {image: registry.test/web:v1, depends_on: [db], volumes: ['./site:/site:ro'], environment: {DEBUG: '${DEBUG}'}}
+volumes: {data: {}, other: {}}";
+
+/// Returns a laptop from which a script has deployed the project.
+async fn deployed(node: &TestNode) -> Client {
+    let laptop = Client::remote(node, &CreateToken::new(RoleName::Deployer)).await;
+    laptop.write("compose.yaml", COMPOSE);
+    laptop.write(".env", "PASSWORD=tulip\nDEBUG=1\n");
+    laptop.write("site/index.html", "hello");
+    laptop.expect("up", Exit::Ok).await;
+    laptop
+}
+
+#[test]
+fn unfinished_adoption_stops_every_command() {
+    run_test(async || {
+        let node = only_node().await;
+        let laptop = deployed(&node).await;
+        laptop.expect("secret set notes/mill.adoption journal", Exit::Ok).await;
+
+        for line in
+            ["plan", "up --yes", "deploy", "compose --dry-run up", "compose up -d", "compose run -d web"]
+        {
+            let output = laptop.run(line).await;
+            assert!(
+                output.exit != Exit::Ok && output.text.contains("from Docker isn't finished"),
+                "{line}: {output:?}"
+            );
+        }
+    });
+}
+
+#[test]
+fn terminal_gets_all_findings_with_one_question_and_the_plan_has_the_same() {
+    run_test(async || {
+        let node = only_node().await;
+        let mut laptop = deployed(&node).await;
+        let running = node.fakes.containers.running();
+        laptop.write("compose.yaml", &COMPOSE.replace("data:/data", "other:/data"));
+        laptop.write(".env", "PASSWORD=rose\nDEBUG=1\n");
+        fs::remove_file(laptop.path("site/index.html")).unwrap();
+
+        laptop.answer = Some("");
+        for (line, exit, questions) in
+            [("plan", Exit::Ok, 0), ("compose --dry-run up", Exit::Ok, 0), ("up", Exit::Refused, 1)]
+        {
+            let text = laptop.expect(line, exit).await;
+            for finding in ["/data has its data in", "PASSWORD gets a new value", "/site is empty now"] {
+                assert_eq!(text.matches(finding).count(), 1, "{line}: {finding}: {text}");
+            }
+            assert_eq!(text.matches("? [").count(), questions, "{text}");
+        }
+        assert_eq!(node.fakes.containers.running(), running);
+
+        laptop.answer = Some("y");
+        let text = laptop.expect("compose run -d web", Exit::Ok).await;
+        assert_eq!(text.matches("? [").count(), 1, "{text}");
+    });
+}
+
+#[test]
+fn copy_of_production_names_the_variables_from_the_local_env_file() {
+    run_test(async || {
+        let node = only_node().await;
+        let store = tempfile::tempdir().unwrap();
+        set_store(&node.api(), &store).await;
+        let mut laptop = deployed(&node).await;
+        Client::on_node(&node).expect("backup now", Exit::Ok).await;
+
+        laptop.answer = Some("n");
+        let text = laptop.expect("up --env staging --data-from production", Exit::Refused).await;
+        assert!(
+            text.contains("served with DEBUG=1, PASSWORD from your .env") && !text.contains("tulip"),
+            "{text}"
+        );
+        assert_eq!(node.cluster().volumes.len(), 1);
+    });
+}
+
+#[test]
+fn image_that_cannot_be_pulled_is_built_instead() {
+    run_test(async || {
+        let node = only_node().await;
+        let root = Client::on_node(&node);
+        let service =
+            |name| format!("{name}: {{image: 'registry.test/{name}:v1', build: ., pull_policy: always}}");
+        root.write(
+            "compose.yaml",
+            &format!("services: {{{}, {}}}", service("published"), service("unpublished")),
+        );
+        root.write("Dockerfile", "FROM scratch");
+        node.fakes.images.lose(&"registry.test/unpublished:v1".parse().unwrap());
+
+        let plan = root.expect("compose --dry-run up", Exit::Ok).await;
+        assert!(
+            plan.contains("registry.test/published") && plan.contains("mill.local/notes/unpublished"),
+            "{plan}"
+        );
+    });
+}
