@@ -37,6 +37,8 @@ pub(crate) struct Backend {
 struct State {
     config: Option<Bytes>,
     index: IndexView,
+    /// The index files that a survey has read. A prune may remove them from the store and the cache before the library loads them.
+    surveyed: BTreeMap<Id, Bytes>,
     damage: BTreeSet<Damage>,
     /// Files that were listed, but had been removed when they were read.
     vanished: BTreeSet<Id>,
@@ -72,6 +74,13 @@ impl Backend {
 
     pub(crate) fn use_index(&self, index: IndexView) {
         self.state().index = index;
+    }
+
+    /// Forgets the index of an earlier survey.
+    pub(crate) fn reset_index(&self) {
+        let mut state = self.state();
+        state.index.clear();
+        state.surveyed.clear();
     }
 
     pub(crate) fn note(&self, damage: Damage) {
@@ -150,6 +159,19 @@ impl Backend {
         }
     }
 
+    fn fetch_and_cache(&self, kind: FileType, id: &Id) -> RusticResult<Bytes> {
+        let content = self.fetch(kind, id).map_err(|error| self.fatal(error))?;
+        let content = content
+            .ok_or_else(|| failure(io::Error::other(format!("{} is missing or damaged", path(kind, id)))))?;
+        if matches!(kind, FileType::Snapshot | FileType::Index) {
+            self.cache.write(kind, id, &content);
+        }
+        if kind == FileType::Snapshot && self.counts_snapshots {
+            self.watch.advance(content.len() as u64);
+        }
+        Ok(content)
+    }
+
     /// Reads a tree from the cached copy of its pack. `None` if there can't be one.
     fn read_tree(&self, pack: &Id, offset: u32, length: u32) -> io::Result<Option<Bytes>> {
         let cached = self.cache.read_part(pack, offset, length);
@@ -226,21 +248,19 @@ impl ReadBackend for Backend {
     fn read_full(&self, kind: FileType, id: &Id) -> RusticResult<Bytes> {
         let own = match kind {
             FileType::Config => self.state().config.clone(),
-            FileType::Index => self.state().index.get(id).cloned().flatten(),
+            FileType::Index => {
+                let state = self.state();
+                state.index.get(id).and_then(Option::as_ref).or(state.surveyed.get(id)).cloned()
+            }
             _ => None,
         };
-        if let Some(content) = own.or_else(|| self.cache.read(kind, id)) {
-            self.watch.advance(0);
+        self.watch.advance(0);
+        if let Some(content) = own {
             return Ok(content);
         }
-        let content = self.fetch(kind, id).map_err(|error| self.fatal(error))?;
-        let content = content
-            .ok_or_else(|| failure(io::Error::other(format!("{} is missing or damaged", path(kind, id)))))?;
-        if matches!(kind, FileType::Snapshot | FileType::Index) {
-            self.cache.write(kind, id, &content);
-        }
-        if kind == FileType::Snapshot && self.counts_snapshots {
-            self.watch.advance(content.len() as u64);
+        let content = self.cache.read(kind, id).map_or_else(|| self.fetch_and_cache(kind, id), Ok)?;
+        if kind == FileType::Index {
+            self.state().surveyed.insert(*id, content.clone());
         }
         Ok(content)
     }

@@ -61,7 +61,7 @@ impl Survey {
     fn attempt(store: &Store) -> RusticResult<Option<Self>> {
         let backend = &store.backend;
         let fatal = |error| backend.fatal(error);
-        backend.use_index(IndexView::new());
+        backend.reset_index();
         let files = backend.stored(FileType::Index).map_err(fatal)?;
         let sizes: BTreeMap<Id, u32> = backend.stored(FileType::Pack).map_err(fatal)?.into_iter().collect();
         let reported = backend.damaged_packs().map_err(fatal)?;

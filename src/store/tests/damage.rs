@@ -159,6 +159,30 @@ fn backup_restores_whenever_prunes_overlap_it() {
 }
 
 #[test]
+fn reader_survives_a_prune_before_any_of_its_requests() {
+    let (scene, _store) = Scene::in_directory();
+    let kept = scene.save(None);
+    // A copy in the cache would hide the loss of an index file, but any process may remove that too.
+    let reader = scene.elsewhere();
+    fs::write(reader.cache.path().join("index"), "no directory").unwrap();
+    let reads = reader.requests(|reader| drop(reader.verify(&kept).unwrap())).len();
+    // Each round's second backup adds an index file, and so more requests.
+    for moment in 0..reads + 2 {
+        fs::write(scene.volume.path().join("new"), moment.to_string()).unwrap();
+        scene.forget(&scene.save(None)).unwrap();
+        let leader = scene.clone();
+        let requests = AtomicU64::new(0);
+        let hook = move |_: &str| {
+            if requests.fetch_add(1, Ordering::Relaxed) == moment as u64 {
+                leader.prune().unwrap();
+            }
+        };
+        let answer = Scene { hook: Arc::new(hook), ..reader.clone() }.verify(&kept);
+        assert_eq!(answer.map(|answer| answer.damage), Ok(vec![]), "before request {moment}");
+    }
+}
+
+#[test]
 fn prune_leaves_young_packs_alone() {
     let (scene, store) = Scene::in_directory();
     let saved = scene.save(None);
