@@ -69,6 +69,11 @@ const PUBLIC_DATABASE: Advice = Advice::mend(
     "close it with `mill up --close-port SERVICE:PORT`, or confirm it with `--open-port SERVICE:PORT`",
 );
 
+const CLOCK_SET: Advice = Advice::mend(
+    "deadlines and failure detection aren't affected; expiry and retention use the new time, but never move backwards",
+    "check with `timedatectl` that time synchronization is on; the warning clears after a day",
+);
+
 const APPARMOR: Advice = Advice::mend(
     "new containers on the node run without the profile `mill-default`",
     "install the package apparmor, version 3 or later, and run `systemctl restart mill`; `mill restart` then confines a service again",
@@ -177,9 +182,11 @@ pub enum Alarm {
     CaExpires,
     /// The node can't load the default AppArmor profile.
     AppArmor,
+    /// A long run of a scheduled task holds up the later ones.
+    JobStuck,
 }
 
-mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, StoreBackup, Store, StoreDirectory, Verification, Apart, Runtime, VolumeFull, VolumeCritical, VolumeMissing, VolumeDamaged, VolumeSetAside, VolumeWaits, VolumeStuck, Standby, VolumeUnconfirmed, VolumeDiverged, FileServer, Sealed, DiskFilling, DiskFull, PasswordExpires, ClockSet, Notification, Shipping, PublicDatabase, ContainerPaths, NetworkOverlap, TokenExpires, CaExpires, AppArmor);
+mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, StoreBackup, Store, StoreDirectory, Verification, Apart, Runtime, VolumeFull, VolumeCritical, VolumeMissing, VolumeDamaged, VolumeSetAside, VolumeWaits, VolumeStuck, Standby, VolumeUnconfirmed, VolumeDiverged, FileServer, Sealed, DiskFilling, DiskFull, PasswordExpires, ClockSet, Notification, Shipping, PublicDatabase, ContainerPaths, NetworkOverlap, TokenExpires, CaExpires, AppArmor, JobStuck);
 
 impl Alarm {
     pub const fn as_str(self) -> &'static str {
@@ -218,6 +225,7 @@ impl Alarm {
             Self::TokenExpires => "a token expires",
             Self::CaExpires => "the cluster's CA expires",
             Self::AppArmor => "this node can't load its AppArmor profile",
+            Self::JobStuck => "a cron job doesn't end",
             Self::ContainerPaths => "a path of the container network is blocked",
             Self::NetworkOverlap => "two networks overlap",
             Self::Shipping => "logs or traces can't be shipped",
@@ -260,6 +268,7 @@ impl Alarm {
             Self::TokenExpires => "token_expires",
             Self::CaExpires => "ca_expires",
             Self::AppArmor => "apparmor",
+            Self::JobStuck => "job_stuck",
             Self::ContainerPaths => "container_paths",
             Self::NetworkOverlap => "network_overlap",
         }
@@ -345,16 +354,14 @@ impl Alarm {
             Self::TokenExpires => TOKEN_EXPIRES,
             Self::CaExpires => CA_EXPIRES,
             Self::AppArmor => APPARMOR,
+            Self::JobStuck => crate::tasks::JOB_STUCK,
             Self::ContainerPaths => CONTAINER_PATHS,
             Self::NetworkOverlap => NETWORK_OVERLAP,
             Self::Shipping => crate::shipping::UNSHIPPED,
             Self::DiskFilling => DISK_FILLING,
             Self::DiskFull => DISK_FULL,
             Self::PasswordExpires => PASSWORD_EXPIRES,
-            Self::ClockSet => Advice::mend(
-                "deadlines and failure detection aren't affected; expiry and retention use the new time, but never move backwards",
-                "check with `timedatectl` that time synchronization is on; the warning clears after a day",
-            ),
+            Self::ClockSet => CLOCK_SET,
         }
     }
 }

@@ -58,6 +58,11 @@ pub const INPUT: Endpoint<String, (), Messages<ExecAsk, ExecTold>> = Endpoint::g
              input stays open if the connection is lost.",
 );
 
+pub(crate) const JOB_STUCK: Advice = Advice::mend(
+    "a run has lasted for more than an hour and past the next scheduled time, and no later run starts until it ends",
+    "see what it does with `mill logs ID`, and end it with `mill kill ID`; the task's `timeout` does that automatically",
+);
+
 pub(crate) const ROUTES: &[Route] =
     &[LIST.route, SPAWN.route, RUN.route, GET.route, KILL.route, FORGET.route, SIGNAL.route, INPUT.route];
 

@@ -28,6 +28,7 @@ pub mod risks;
 pub mod services;
 pub mod standbys;
 pub mod status;
+mod stuck_jobs;
 pub mod tasks;
 pub mod transfers;
 pub mod warnings;

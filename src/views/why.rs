@@ -51,6 +51,7 @@ pub fn reasons(view: &View<'_>, workload: &Workload) -> Vec<Reason> {
         .chain(failing)
         .chain(disks)
         .chain(unplaced)
+        .chain(crate::stuck_jobs::reasons(view.cluster, workload, view.now))
         .chain(spawns(view, workload))
         .chain(waits(view, workload))
         .chain(on_trial(view, workload))

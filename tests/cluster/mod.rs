@@ -13,6 +13,7 @@ mod certificates;
 mod client;
 mod cloud;
 mod compose_commands;
+mod cron_jobs;
 mod deletions;
 mod devices;
 mod disks;
