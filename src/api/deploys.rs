@@ -1,6 +1,7 @@
 //! `POST /v1/deploys` and all that answers a [`Deploy`]: rollback, scale, restart, undeploy, cancel, promote.
 
 mod action;
+mod rollback;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,6 +15,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use self::action::Action;
+pub use self::rollback::RollbackRequest;
 use crate::client::{Api, ClientError};
 use crate::endpoint::{Endpoint, Route};
 use crate::error::Code;
@@ -99,7 +101,7 @@ impl Api {
     }
 
     pub async fn rollback(&self, project: &ProjectName, to: Option<DeployId>) -> Result<Deploy, ClientError> {
-        self.call(ROLLBACK, project, &RollbackRequest { to, preconditions: None }).await
+        self.call(ROLLBACK, project, &RollbackRequest { to, ..RollbackRequest::default() }).await
     }
 
     pub async fn scale(&self, service: &Workload, replicas: u32) -> Result<Deploy, ClientError> {
@@ -238,18 +240,6 @@ pub struct PromoteRequest {
     /// Only the canaries of this service. By default all that serve.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service: Option<WorkloadName>,
-}
-
-/// Body of `POST /v1/projects/{p}/rollback`
-#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct RollbackRequest {
-    /// To the config of this deploy; `None`: of the last one before the current that succeeded.
-    #[serde(default)]
-    pub to: Option<DeployId>,
-    /// Conditions without which the request is refused.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub preconditions: Option<Preconditions>,
 }
 
 /// Body of `POST /v1/projects/{p}/services/{s}/scale`

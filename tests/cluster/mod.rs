@@ -42,6 +42,7 @@ mod purge;
 mod random_faults;
 mod recovery;
 mod restarts;
+mod rollbacks;
 mod sealed;
 mod secrets;
 mod shipping;

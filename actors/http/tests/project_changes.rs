@@ -78,7 +78,7 @@ async fn other_data_is_refused_after_a_rename_a_removal_and_the_end_of_the_histo
     assert_eq!(guarded("database", "old").await, None);
 
     deploy(&room, &with_volume("db", "new")).await;
-    let back = RollbackRequest { to: None, preconditions: KEEPS_DATA };
+    let back = RollbackRequest { preconditions: KEEPS_DATA, ..RollbackRequest::default() };
     assert_eq!(code(api.call(ROLLBACK, &shop(), &back).await), Some(Code::DataAtRisk));
 
     api.call(REMOVE, &shop(), &RemoveRequest { services: [].into(), grace: None }).await.unwrap();

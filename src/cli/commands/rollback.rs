@@ -2,8 +2,10 @@
 
 use clap::Args;
 use mill_api::allocs::WorkloadKind;
-use mill_api::deploys::ServiceOutcome;
-use mill_model::DeployId;
+use mill_api::deploys::{RollbackRequest, ServiceOutcome};
+use mill_api::names::in_mill;
+use mill_model::names::NameError;
+use mill_model::{DeployId, WorkloadName};
 
 use crate::connection::ConnectionArgs;
 use crate::error::CliError;
@@ -16,8 +18,8 @@ use crate::ui::Ui;
 
 /// Roll back a project to an earlier deploy
 ///
-/// Starts a new deploy with the config and the exact images of the earlier one, and waits until the changed services are healthy.
-/// Tasks aren't run again.
+/// Starts a new deploy with the config and the images of the earlier one, and waits until the changed services are healthy.
+/// A database keeps its passwords, and its image if the tag is the same. Tasks aren't run again.
 #[derive(Debug, Args)]
 pub(crate) struct RollbackArgs {
     /// Project name (default: the current directory's project, or the cluster's only project)
@@ -30,6 +32,14 @@ pub(crate) struct RollbackArgs {
     /// Deploy number from `mill history` (default: the last successful deploy before the current one)
     #[arg(long, value_name = "N", value_parser = crate::names::parse_deploy)]
     to: Option<DeployId>,
+
+    /// Roll back only this service. Can be repeated
+    #[arg(long = "service", value_name = "SERVICE", value_parser = parse_service)]
+    services: Vec<WorkloadName>,
+
+    /// Also return a database's earlier passwords and image
+    #[arg(long)]
+    exact: bool,
 
     /// Don't prompt if a service would get other data than it has
     #[arg(short, long)]
@@ -54,12 +64,14 @@ pub(crate) async fn run(
             .await
             .map_err(|error| match error.exit {
                 Exit::Refused if args.project.is_some() => {
-                    error.because("a rollback applies to a whole project, and `--to N` selects the deploy")
+                    error.because("a rollback applies to a whole project unless `--service` names a service, and `--to N` selects the deploy")
                 }
                 _ => error,
             })?;
     crate::ui::target_line::announce(ui, Some(&project.name))?;
-    let deploy = rollback::begin(ui, api, &project.name, args.to, args.yes).await?;
+    let services = args.services.iter().cloned().collect();
+    let request = RollbackRequest { to: args.to, services, exact: args.exact, preconditions: None };
+    let deploy = rollback::begin(ui, api, &project.name, request, args.yes).await?;
     follow::begun(ui, api, &deploy, args.detach).await?;
     if args.detach {
         return Ok(());
@@ -76,4 +88,8 @@ pub(crate) async fn run(
     });
     let workloads: Vec<_> = services.into_iter().map(|service| service.workload).collect();
     readiness::wait(ui, api, &workloads, Patience::default()).await
+}
+
+fn parse_service(text: &str) -> Result<WorkloadName, NameError> {
+    in_mill(text).parse()
 }

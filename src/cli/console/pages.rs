@@ -114,7 +114,10 @@ impl View {
 impl Action {
     pub(super) async fn run(self, api: &Api) -> Update {
         let begun = |deploy: mill_api::deploys::Deploy| {
-            format!("started deploy #{} of {}; press 3 to see it", deploy.id, deploy.project)
+            let mut parts =
+                vec![format!("started deploy #{} of {}; press 3 to see it", deploy.id, deploy.project)];
+            parts.extend(deploy.warnings.into_iter().map(|warning| warning.message));
+            parts.join("; ")
         };
         let result = match self {
             Self::Scale(service, replicas) => api.scale(&service, replicas).await.map(begun),

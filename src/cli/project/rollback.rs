@@ -1,6 +1,7 @@
 //! Begins a rollback that keeps the project's data, or has the user's consent.
 
 use mill_api::deploys::{Deploy, Preconditions, ROLLBACK, RollbackRequest};
+use mill_api::plan::WarningCode;
 use mill_api::{Api, ClientError, Code};
 use mill_model::{DeployId, ProjectName};
 
@@ -17,21 +18,23 @@ pub(crate) async fn request(
     Ok(RollbackRequest {
         to,
         preconditions: revision.is_some().then_some(Preconditions { revision, keeps_data: true }),
+        ..RollbackRequest::default()
     })
 }
 
+/// `wanted` has no preconditions.
 pub(crate) async fn begin(
     ui: &mut Ui<'_>,
     api: &Api,
     project: &ProjectName,
-    to: Option<DeployId>,
+    wanted: RollbackRequest,
     yes: bool,
 ) -> Result<Deploy, CliError> {
-    if yes {
-        return Ok(api.rollback(project, to).await?);
+    let mut request = wanted;
+    if !yes {
+        request.preconditions = self::request(api, project, request.to).await?.preconditions;
     }
-    let mut request = request(api, project, to).await?;
-    let refusal = match api.call(ROLLBACK, project, &request).await {
+    let refusal = match send(api, project, &request).await {
         Err(ClientError::Refused(refusal)) if refusal.code == Code::DataAtRisk && ui.asks.is_some() => {
             refusal
         }
@@ -43,5 +46,25 @@ pub(crate) async fn begin(
     if let Some(preconditions) = &mut request.preconditions {
         preconditions.keeps_data = false;
     }
-    Ok(Deploy { warnings: vec![], ..api.call(ROLLBACK, project, &request).await? })
+    let mut deploy = send(api, project, &request).await?;
+    deploy.warnings.retain(|warning| warning.code != WarningCode::DataDetached);
+    Ok(deploy)
+}
+
+/// A node before Mill 0.4 refuses the field `exact`, and each of its rollbacks is exact.
+async fn send(api: &Api, project: &ProjectName, request: &RollbackRequest) -> Result<Deploy, ClientError> {
+    match api.call(ROLLBACK, project, request).await {
+        Err(ClientError::Refused(refusal))
+            if refusal.code == Code::BadRequest && request.exact && is_older(api).await =>
+        {
+            api.call(ROLLBACK, project, &RollbackRequest { exact: false, ..request.clone() }).await
+        }
+        result => result,
+    }
+}
+
+async fn is_older(api: &Api) -> bool {
+    api.daemon()
+        .await
+        .is_ok_and(|daemon| ["0.1.", "0.2.", "0.3."].iter().any(|old| daemon.version.starts_with(old)))
 }

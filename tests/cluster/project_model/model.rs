@@ -151,8 +151,12 @@ impl Project {
                 let Some(release) = self.releases.iter().rfind(|it| **it != self.services) else {
                     return Prediction { success: None, may_be_refused: true };
                 };
+                let target = self.with_present_password(release);
+                if target == self.services {
+                    return Prediction { success: None, may_be_refused: true };
+                }
                 next.stopped.clear();
-                next.release(release.clone());
+                next.release(target);
                 // Only an admin may give a host path back to a project that has left it.
                 let lacks_rights =
                     command.user == User::Ci && next.data.is_some_and(|it| it.storage == Storage::HostPath);
@@ -184,6 +188,17 @@ impl Project {
         let mut kept = Self { data: attempt.data, ..undone.clone() };
         kept.services.extend(attempt.services.get(&Service::Db).map(|db| (Service::Db, *db)));
         vec![undone, kept]
+    }
+
+    /// A rollback gives all services the password that the database has now.
+    fn with_present_password(&self, release: &Release) -> Release {
+        let mut target = release.clone();
+        if let Some(db) = self.services.get(&Service::Db).filter(|_| release.contains_key(&Service::Db)) {
+            for spec in target.values_mut().filter(|spec| spec.password.is_some()) {
+                spec.password = db.password;
+            }
+        }
+        target
     }
 
     /// Returns the deployed services that a command other than `up` acts on.

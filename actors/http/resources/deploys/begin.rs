@@ -5,18 +5,16 @@ use std::time::Duration;
 
 use mill_actors::raft::ProposeError;
 use mill_api::deploys::{
-    self, Deploy, DeployDiff, Preconditions, PromoteRequest, RemoveRequest, RollbackRequest, RunStateRequest,
-    ScaleRequest,
+    self, Deploy, DeployDiff, Preconditions, PromoteRequest, RemoveRequest, RunStateRequest, ScaleRequest,
 };
 use mill_api::{ApiError, Code};
 use mill_fsm::level::REMOVALS;
 use mill_fsm::trial::{CanaryPhase, TrialChange};
-use mill_fsm::{Cluster, Command, DeployKind, DeployRecord, Outcome, Project};
+use mill_fsm::{Cluster, Command, DeployKind, Outcome, Project};
 use mill_model::limits::REPLICAS_MAX;
 use mill_model::{ContainerSpec, DeployId, ProjectName, ProjectSpec, RunAction, Workload, WorkloadName};
 
-use super::apply::{DeployIntent, about_services, begin};
-use super::{anonymous_volumes, grants, node_data};
+use super::apply::{DeployIntent, begin};
 use crate::caller::Caller;
 use crate::lookup;
 use crate::lookup::no_such_workload;
@@ -30,7 +28,7 @@ pub(crate) fn serve(router: &mut Router) {
         .serve(deploys::DIFF, diff)
         .serve(deploys::CANCEL, cancel)
         .serve(deploys::PROMOTE, promote)
-        .serve(deploys::ROLLBACK, rollback)
+        .serve(deploys::ROLLBACK, super::rollback::begin)
         .serve(deploys::SCALE, scale)
         .serve(deploys::RESTART, restart)
         .serve(deploys::RUN_STATE, set_run_state)
@@ -50,80 +48,6 @@ async fn diff(Call { cluster, caller, .. }: Call, id: DeployId) -> Answer<Deploy
         mill_views::redaction::hide_changed_variables(&mut diff);
     }
     Ok(diff)
-}
-
-async fn rollback(
-    Call { server, caller, .. }: Call,
-    name: ProjectName,
-    RollbackRequest { to, preconditions }: RollbackRequest,
-) -> Answer<Deploy> {
-    let cluster = server.cluster().visible_to(&caller.role);
-    let project = lookup::project(&cluster, &name)?;
-    let past = match to {
-        Some(id) => past(project, id)?,
-        None => last_good(&cluster, project)?,
-    };
-    let kind = DeployKind::Rollback { to: past.deploy };
-    let mut target = anonymous_volumes::for_rollback(project, &past.target);
-    grants::apply(&cluster, &caller.grant, &mut target, cluster.is_preview(&name))?;
-    cluster.choices(&name).close_ports(&mut target);
-    let target = Arc::new(target);
-    let mut warnings = mill_views::exposure::removed_protections(&cluster, &target);
-    let unchanged_files = node_data::unchanged_files(&server, &cluster, &target).await;
-    warnings.extend(about_services(mill_views::data_risks::of(&cluster, &target, &unchanged_files)));
-    warnings.extend(mill_views::data_risks::downgrades(&cluster, &target));
-    warnings.extend(mill_views::projects::failed_rollback_target(&cluster, past));
-    let wanted = DeployIntent {
-        preconditions: preconditions.unwrap_or_default(),
-        unchanged_files,
-        ..DeployIntent::new(kind, target)
-    };
-    Ok(Deploy { warnings, ..begin(&server, caller, wanted).await? })
-}
-
-/// A deploy of the history that can be gone back to.
-fn past(project: &Project, id: DeployId) -> Result<&DeployRecord, ApiError> {
-    let name = &project.name;
-    let history = || format!("`mill history {name}` shows which deploys succeeded");
-    let past = project.history.iter().find(|past| past.deploy == id).ok_or_else(|| {
-        ApiError::new(Code::NotFound, format!("the history of `{name}` has no deploy #{id}"))
-            .because(
-                "a rollback needs a finished deploy of this project, and only the most recent ones are kept",
-            )
-            .hint(history())
-    })?;
-    match past.outcome {
-        _ if past.target.services.is_empty() && past.target.tasks.is_empty() => {
-            Err(ApiError::new(Code::Conflict, format!("deploy #{id} stopped all services of `{name}`"))
-                .hint(format!("`mill undeploy {name}` does that again; {}", history())))
-        }
-        Outcome::Succeeded => Ok(past),
-        outcome => Err(ApiError::new(Code::Conflict, format!("can't roll back to deploy #{id}"))
-            .because(format!(
-                "its result is `{}`, so its config never ran in full",
-                mill_views::deploys::ended(outcome).as_str()
-            ))
-            .hint(history())),
-    }
-}
-
-/// The last config before the current one. While another deploy is under way it isn't clear which is meant.
-fn last_good<'a>(cluster: &Cluster, project: &'a Project) -> Result<&'a DeployRecord, ApiError> {
-    let name = &project.name;
-    let open = cluster.deploys.values().find(|deploy| deploy.project == *name && deploy.outcome.is_none());
-    if let Some(open) = open {
-        let id = open.id;
-        return Err(ApiError::new(Code::Conflict, format!("deploy #{id} of `{name}` hasn't ended"))
-            .because("the rollback target is ambiguous while a deploy is in progress")
-            .hint(format!(
-                "`mill deploy --cancel {id}` cancels it; `mill rollback {name} --to N` rolls back to a specific deploy"
-            )));
-    }
-    project.rollback_target().ok_or_else(|| {
-        ApiError::new(Code::Conflict, format!("there is nothing to roll `{name}` back to"))
-            .because("its history has no earlier deploy that succeeded with another config")
-            .hint(format!("`mill history {name}` shows it"))
-    })
 }
 
 async fn scale(

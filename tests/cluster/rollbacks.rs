@@ -1,0 +1,111 @@
+//! Tests what a rollback returns, and what it keeps.
+
+use mill_cli::Exit;
+use mill_drivers::containers::Launch;
+
+use super::client::{Client, only_node, run_test};
+use super::machine::TestNode;
+
+const COMPOSE: &str = "services:
+  db: {image: 'registry.test/db:17', volumes: ['data:/data'], environment: {LOGIN: '${DB_PASSWORD}', MODE: '${MODE}'}}
+  web: {image: 'registry.test/web:${TAG}', environment: {LOGIN: '${DATABASE_URL}', API_KEY: '${API_KEY}'}}
+volumes: {data: {}}";
+
+/// A project on one node.
+struct Project {
+    node: TestNode,
+    root: Client,
+}
+
+impl Project {
+    async fn new() -> Self {
+        let node = only_node().await;
+        let root = Client::on_node(&node);
+        root.write("compose.yaml", COMPOSE);
+        let project = Self { node, root };
+        project.publish_db('a');
+        project.deploy("v1", "tulip", "old").await;
+        project
+    }
+
+    fn publish_db(&self, digit: char) {
+        let digest = format!("sha256:{}", digit.to_string().repeat(64)).parse().unwrap();
+        self.node.fakes.images.set_tag(&"registry.test/db:17".parse().unwrap(), digest);
+    }
+
+    async fn deploy(&self, tag: &str, password: &str, mode: &str) {
+        let url = format!("postgres://app:{password}@db");
+        self.root.write(
+            ".env",
+            &format!("TAG={tag}\nAPI_KEY={tag}\nDB_PASSWORD={password}\nDATABASE_URL={url}\nMODE={mode}"),
+        );
+        self.root.expect("up", Exit::Ok).await;
+    }
+
+    fn container(&self, image: &str) -> Launch {
+        let running = self.node.fakes.containers.running();
+        let mut started = self.node.fakes.containers.started().into_iter();
+        started.find(|launch| running.contains(&launch.name) && launch.image.repository == image).unwrap()
+    }
+
+    fn variable(&self, image: &str, name: &str) -> String {
+        self.container(image).env.into_iter().find(|(own, _)| own == name).unwrap().1
+    }
+
+    fn db_digest(&self) -> char {
+        self.container("db").image.digest.unwrap().hex().chars().next().unwrap()
+    }
+}
+
+#[test]
+fn database_keeps_its_password_and_its_image_unless_the_rollback_is_exact() {
+    run_test(async || {
+        let project = Project::new().await;
+        project.publish_db('b');
+        project.deploy("v2", "rose", "old").await;
+        let db = project.container("db").name;
+
+        let text = project.root.expect("rollback", Exit::Ok).await;
+        assert!(
+            text.contains("DB_PASSWORD keeps its value") && text.contains("db keeps its image"),
+            "{text}"
+        );
+        assert_eq!(project.container("db").name, db);
+        assert_eq!(project.variable("web", "API_KEY"), "v1");
+        assert_eq!(project.variable("web", "LOGIN"), "postgres://app:rose@db");
+
+        project.root.expect("down", Exit::Ok).await;
+        project.root.expect("rollback notes --to 1", Exit::Ok).await;
+        assert_eq!((project.variable("db", "LOGIN").as_str(), project.db_digest()), ("rose", 'b'));
+
+        project.root.expect("rollback --to 1 --exact", Exit::Ok).await;
+        assert_eq!((project.variable("db", "LOGIN").as_str(), project.db_digest()), ("tulip", 'a'));
+    });
+}
+
+#[test]
+fn only_change_is_refused_if_it_is_a_password_and_undone_if_it_is_an_image() {
+    run_test(async || {
+        let project = Project::new().await;
+        project.deploy("v1", "rose", "old").await;
+        assert!(project.root.expect("rollback", Exit::Refused).await.contains("--exact"));
+
+        project.publish_db('b');
+        project.deploy("v1", "rose", "old").await;
+        assert!(project.root.expect("rollback", Exit::Ok).await.contains("its data isn't rolled back"));
+        assert_eq!((project.variable("db", "LOGIN").as_str(), project.db_digest()), ("rose", 'a'));
+    });
+}
+
+#[test]
+fn named_service_returns_to_its_own_last_version_and_the_others_stay() {
+    run_test(async || {
+        let project = Project::new().await;
+        project.deploy("v2", "tulip", "old").await;
+        project.deploy("v2", "tulip", "new").await;
+
+        project.root.expect("rollback --service worker", Exit::Refused).await;
+        project.root.expect("rollback --service web", Exit::Ok).await;
+        assert_eq!([project.variable("web", "API_KEY"), project.variable("db", "MODE")], ["v1", "new"]);
+    });
+}
