@@ -74,6 +74,18 @@ fn terminal_gets_all_findings_with_one_question_and_the_plan_has_the_same() {
 }
 
 #[test]
+fn ordinary_edit_prints_at_most_ten_lines_and_no_warning() {
+    run_test(async || {
+        let node = only_node().await;
+        let mut laptop = deployed(&node).await;
+        laptop.answer = Some("");
+        laptop.write("compose.yaml", &COMPOSE.replace("web:v1", "web:v2"));
+        let text = laptop.expect("up", Exit::Ok).await;
+        assert!(text.lines().count() <= 10 && !text.contains("warning"), "{text}");
+    });
+}
+
+#[test]
 fn copy_of_production_names_the_variables_from_the_local_env_file() {
     run_test(async || {
         let node = only_node().await;

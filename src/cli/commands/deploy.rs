@@ -93,7 +93,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &DeployA
     ui::target_line::announce(ui, Some(&deployment.spec.name))?;
     deployment.draw_warnings(ui)?;
     let api = invocation.api()?;
-    let BegunDeploy { deployment, deploy } = planner.deploy(ui, &api, deployment).await?;
+    let BegunDeploy { deployment, deploy, .. } = planner.deploy(ui, &api, deployment).await?;
     follow::begun(ui, &api, &deploy, args.detach).await?;
     let started =
         readiness::services_of(&deployment.spec, |it| it.container.follows_docker() && !args.detach);

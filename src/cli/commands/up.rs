@@ -6,6 +6,7 @@ use clap::Args;
 
 use crate::config_file::{Deployment, FileArgs};
 use crate::connection::ConnectionArgs;
+use crate::deploy_report::addresses::Report;
 use crate::deploy_report::{self, addresses, dns_records, ports, reachability};
 use crate::error::CliError;
 use crate::invocation::Invocation;
@@ -80,7 +81,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &UpArgs)
     let known = KnownWarnings::of(invocation.shell(), &deployment);
     known.say_new(ui)?;
     let api = connect(ui, invocation, args.options.yes).await?;
-    let BegunDeploy { deployment, deploy } = planner.deploy(ui, &api, deployment).await?;
+    let BegunDeploy { deployment, deploy, is_first } = planner.deploy(ui, &api, deployment).await?;
     follow::begun(ui, &api, &deploy, false).await?;
     let timeout = args.options.timeout();
     let services = readiness::services_of(&deployment.spec, |_| true);
@@ -89,7 +90,8 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &UpArgs)
     known.remember();
     // Without an environment, scripts expect the deploy's outcome as the last line.
     if !ui.json || deployment.environment().is_some() {
-        let shown = addresses::show(ui, &api, &deployment, &closed, begun.elapsed()).await?;
+        let report = if is_first { Report::Full { took: begun.elapsed() } } else { Report::Short };
+        let shown = addresses::show(ui, &api, &deployment, &closed, report).await?;
         if invocation.connection().is_remote() {
             reachability::warnings(shown.into_iter()).await.iter().try_for_each(|warning| ui.say(warning))?;
         }

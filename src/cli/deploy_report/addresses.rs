@@ -9,7 +9,7 @@ use mill_api::routes::PortStatus;
 use mill_model::compose::Preview;
 use mill_model::external_address::{external_addresses, is_http};
 use mill_model::route::ANY_HOST;
-use mill_model::{ServiceSpec, Timestamp};
+use mill_model::{ProjectSpec, ServiceSpec, Timestamp};
 use serde_json::json;
 
 use crate::config_file::Deployment;
@@ -17,13 +17,21 @@ use crate::error::CliError;
 use crate::exit::Exit;
 use crate::ui::{Ui, duration};
 
+#[derive(Clone, Copy)]
+pub(crate) enum Report {
+    /// For a first deploy: all addresses, and the next steps.
+    Full { took: Duration },
+    /// For an update: the addresses for clients.
+    Short,
+}
+
 /// Returns the addresses.
 pub(crate) async fn show(
     ui: &mut Ui<'_>,
     api: &Api,
     deployment: &Deployment,
     closed: &[PortStatus],
-    took: Duration,
+    report: Report,
 ) -> Result<Vec<String>, CliError> {
     let spec = &deployment.spec;
     let nodes = api.nodes().await?;
@@ -35,8 +43,6 @@ pub(crate) async fn show(
             nodes.iter().min_by_key(|node| (node.state == NodeState::Down, is_closed(&node.name), node.id));
         best.map_or(Ipv4Addr::LOCALHOST.into(), Node::public_address)
     };
-    let deployed = api.services().await?;
-    let width = spec.services.iter().map(|service| service.name.as_str().len()).max().unwrap_or_default();
     let preview = recorded_preview(api, deployment).await?;
     let expires_at = preview.as_ref().and_then(|preview| preview.expires_at);
     let addresses: Vec<String> =
@@ -45,16 +51,10 @@ pub(crate) async fn show(
         print_json(ui, deployment, addresses.iter().cloned(), expires_at)?;
         return Ok(addresses);
     }
-    writeln!(ui.data, "\n{} is running (took {})", spec.name, duration(took))?;
-    for service in &spec.services {
-        let running = deployed
-            .iter()
-            .find(|other| other.workload.project == spec.name && other.workload.name == service.name);
-        let bound =
-            running.and_then(|running| running.endpoints.first()).map(|endpoint| endpoint.port.as_str());
-        for (index, address) in of(service, node, bound).iter().enumerate() {
-            writeln!(ui.data, "  {:width$}  {address}", if index == 0 { service.name.as_str() } else { "" })?;
-        }
+    match report {
+        Report::Full { took } => print_all(ui, api, spec, node, took).await?,
+        Report::Short if addresses.is_empty() => writeln!(ui.data, "{} is running", spec.name)?,
+        Report::Short => writeln!(ui.data, "{} is running at {}", spec.name, addresses.join(" and "))?,
     }
     if let Some((at, preview)) = expires_at.zip(preview) {
         ui.say(&format!("unless it is deployed again, it is deleted with its data at {at}"))?;
@@ -62,6 +62,37 @@ pub(crate) async fn show(
             ui.say(&format!("the volume `{volume}` existed before the preview, and is kept then"))?;
         }
     }
+    if matches!(report, Report::Full { .. }) {
+        suggest_next_steps(ui, deployment)?;
+    }
+    Ok(addresses)
+}
+
+async fn print_all(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    spec: &ProjectSpec,
+    node: impl Fn(u16) -> IpAddr,
+    took: Duration,
+) -> Result<(), CliError> {
+    let deployed = api.services().await?;
+    let width = spec.services.iter().map(|service| service.name.as_str().len()).max().unwrap_or_default();
+    writeln!(ui.data, "\n{} is running (took {})", spec.name, duration(took))?;
+    for service in &spec.services {
+        let running = deployed
+            .iter()
+            .find(|other| other.workload.project == spec.name && other.workload.name == service.name);
+        let bound =
+            running.and_then(|running| running.endpoints.first()).map(|endpoint| endpoint.port.as_str());
+        for (index, address) in of(service, &node, bound).iter().enumerate() {
+            writeln!(ui.data, "  {:width$}  {address}", if index == 0 { service.name.as_str() } else { "" })?;
+        }
+    }
+    Ok(())
+}
+
+fn suggest_next_steps(ui: &mut Ui<'_>, deployment: &Deployment) -> Result<(), CliError> {
+    let spec = &deployment.spec;
     ui.say(&format!(
         "follow the logs with `mill logs -f project:{}`; stop the project with `mill down`",
         spec.name
@@ -79,7 +110,7 @@ pub(crate) async fn show(
             service.name
         ))?;
     }
-    Ok(addresses)
+    Ok(())
 }
 
 /// Returns a preview as the cluster has recorded it. `None` for an ordinary project.

@@ -6,6 +6,9 @@ use mill_api::plan::NodeRefusal;
 use mill_api::progress::{Outcome, Progress, Step};
 use mill_model::{AllocId, Failure, NodeName, Timestamp, WorkloadName};
 
+/// A quicker pull leaves no line. It explains no wait, and each node has one for each service.
+const PULL_SHOWN_AFTER: Duration = Duration::from_secs(1);
+
 /// Progress of a deploy so far.
 #[derive(Debug, Default)]
 pub(crate) struct Board {
@@ -201,7 +204,6 @@ impl Here<'_> {
                 self.board.open.retain(|row| row.key != Key::Queue);
                 vec![]
             }
-            Step::Unchanged => self.news("unchanged", String::new(), RowStyle::Quiet),
             Step::Removed => self.news("removed", String::new(), RowStyle::Good),
             Step::Waiting { on } => {
                 let on: Vec<&str> = on.iter().map(WorkloadName::as_str).collect();
@@ -267,7 +269,12 @@ impl Here<'_> {
             Step::Pulled { node, bytes } => {
                 let key = Key::Pull(node.clone());
                 let row = self.row(key.clone(), "pulling", node.to_string());
-                self.end(&key, Row { bytes: bytes.map(|bytes| (bytes, bytes)), mood: RowStyle::Quiet, ..row })
+                let mut rows = self.end(
+                    &key,
+                    Row { bytes: bytes.map(|bytes| (bytes, bytes)), mood: RowStyle::Quiet, ..row },
+                );
+                rows.retain(|row| row.took.is_some_and(|took| took >= PULL_SHOWN_AFTER));
+                rows
             }
             _ => vec![],
         }

@@ -40,7 +40,7 @@ const PULL_LINE_EVERY: Duration = Duration::from_secs(3);
 pub(crate) async fn begun(ui: &mut Ui<'_>, api: &Api, deploy: &Deploy, detach: bool) -> Result<(), CliError> {
     say_warnings(ui, &deploy.warnings)?;
     if deploy.state.is_over() {
-        return ui.answer(deploy, |deploy, _| unchanged(deploy));
+        return ui.answer(deploy, |deploy, _| format!("nothing changed in {}\n", deploy.project));
     }
     if !detach {
         return follow(ui, api, deploy, interrupted()).await;
@@ -59,14 +59,6 @@ pub(crate) fn say_warnings(ui: &mut Ui<'_>, warnings: &[Warning]) -> Result<(), 
         }
     }
     Ok(())
-}
-
-/// `web  unchanged`, and that this was all.
-fn unchanged(deploy: &Deploy) -> String {
-    let width = deploy.services.iter().map(|service| service.name.as_str().len()).max().unwrap_or_default();
-    let lines =
-        deploy.services.iter().map(|service| format!("  {:<width$}  unchanged\n", service.name.as_str()));
-    format!("{}nothing changed in {}\n", lines.collect::<String>(), deploy.project)
 }
 
 /// Ends at Ctrl-C. Where signals can't be had, never.

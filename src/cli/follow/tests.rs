@@ -453,7 +453,7 @@ fn an_image_that_came_before_its_size_was_seen_has_none() {
     let mut board = Board::default();
     let said: Vec<String> = script(vec![
         (0, "web", Step::Pulling { node: "node-2".parse().unwrap(), pulling: Pulling::default() }),
-        (300, "web", Step::Pulled { node: "node-2".parse().unwrap(), bytes: None }),
+        (1300, "web", Step::Pulled { node: "node-2".parse().unwrap(), bytes: None }),
     ])
     .iter()
     .flat_map(|progress| board.apply(progress))

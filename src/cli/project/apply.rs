@@ -93,7 +93,7 @@ pub(super) async fn deploy(
     if !is_first {
         changes::show(ui, api, &deploy).await?;
     }
-    Ok(BegunDeploy { deployment, deploy })
+    Ok(BegunDeploy { deployment, deploy, is_first })
 }
 
 pub(crate) async fn run_steps(

@@ -13,7 +13,7 @@ use mill_local::host::HOME_VARIABLE;
 use crate::config_file::Deployment;
 use crate::error::CliError;
 use crate::shell::Shell;
-use crate::ui::{Colour, Terminal, Ui, count};
+use crate::ui::{Colour, Terminal, Ui};
 
 const COLUMNS: usize = 80;
 
@@ -33,14 +33,13 @@ impl KnownWarnings {
     pub(crate) fn say_new(&self, ui: &mut Ui<'_>) -> Result<(), CliError> {
         let known = self.path.as_ref().and_then(|path| fs::read_to_string(path).ok()).unwrap_or_default();
         let known: BTreeSet<&str> = known.lines().collect();
-        let (old, new): (Vec<_>, Vec<_>) =
-            self.warnings.iter().partition(|warning| known.contains(digest(warning).as_str()));
-        new.iter().try_for_each(|warning| ui.say(&render(warning, &ui.talk_terminal)))?;
-        match (new.len(), old.len()) {
-            (0, 0) => Ok(()),
-            (_, 0) => ui.say("`mill plan` explains each warning and how to fix it"),
-            (_, old) => ui.say(&format!("`mill plan` shows {} of earlier runs", count(old, "warning"))),
+        let new: Vec<_> =
+            self.warnings.iter().filter(|warning| !known.contains(digest(warning).as_str())).collect();
+        if new.is_empty() {
+            return Ok(());
         }
+        new.iter().try_for_each(|warning| ui.say(&render(warning, &ui.talk_terminal)))?;
+        ui.say("`mill plan` explains each warning and how to fix it")
     }
 
     pub(crate) fn remember(&self) {

@@ -33,6 +33,8 @@ pub(crate) struct Planner<'a> {
 pub(crate) struct BegunDeploy {
     pub(crate) deployment: Deployment,
     pub(crate) deploy: Deploy,
+    /// True if it creates all of its services.
+    pub(crate) is_first: bool,
 }
 
 impl Planner<'_> {

@@ -185,7 +185,8 @@ pub(super) async fn deploy(
 
     let api = connect(ui, target.invocation, planner.intent.options.yes).await?;
     let deploy = async |ui: &mut Ui<'_>| {
-        let BegunDeploy { deployment, deploy } = planner.deploy_after(ui, &api, deployment, review).await?;
+        let BegunDeploy { deployment, deploy, .. } =
+            planner.deploy_after(ui, &api, deployment, review).await?;
         follow::begun(ui, &api, &deploy, false).await?;
         // The file's ports are the deployed ones only if its services were replaced and started.
         if !matches!(planner.intent.goal, Goal::Compose(own) if own.no_start || own.no_recreate) {
