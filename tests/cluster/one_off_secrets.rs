@@ -41,5 +41,9 @@ fn password_of_a_run_reaches_no_service() {
         ci.expect("up", Exit::Ok).await;
         ci.expect("compose run -d job", Exit::Ok).await;
         assert_eq!(passwords(&node), ["db=production", "job=experiment", "job=production"]);
+
+        ci.expect("secret set notes/DB_PASSWORD staged", Exit::Ok).await;
+        with("production").expect("compose run -d job", Exit::Ok).await;
+        assert_eq!(passwords(&node)[3..], ["job=production"]);
     });
 }

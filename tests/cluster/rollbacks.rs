@@ -80,6 +80,12 @@ fn database_keeps_its_password_and_its_image_unless_the_rollback_is_exact() {
 
         project.root.expect("rollback --to 1 --exact", Exit::Ok).await;
         assert_eq!((project.variable("db", "LOGIN").as_str(), project.db_digest()), ("tulip", 'a'));
+
+        let clone = Client::on_node(&project.node);
+        clone.write("compose.yaml", COMPOSE);
+        clone.write(".env", "TAG=v1\nMODE=old");
+        let plan = clone.expect("plan", Exit::Ok).await;
+        assert!(plan.contains("DB_PASSWORD gets its version 2 again, which a rollback has undone"), "{plan}");
     });
 }
 

@@ -3,12 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mill_api::Api;
-use mill_api::deploys::DeployRequest;
 use mill_api::plan::Change;
 use mill_api::services::Service;
 use mill_compose::hook_owner;
 use mill_model::names::VolumeName;
-use mill_model::{ProjectSpec, RunAction, TaskSpec, WorkloadName};
+use mill_model::{Pin, ProjectSpec, RunAction, TaskSpec, WorkloadName};
 
 use super::{UpOptions, sidecars};
 use crate::config_file::Deployment;
@@ -57,7 +56,7 @@ impl ComposeOptions {
         if options.no_deps && !self.no_start {
             sidecars::require_owners(api, &deployment.spec, |name| options.names(name)).await?;
         }
-        deployment.request.no_recreate = self.no_recreate;
+        deployment.request.no_recreate |= self.no_recreate;
         deployment.request.actions.clear();
         let mut deployed = api.services().await?;
         deployed.retain(|service| service.workload.project == deployment.spec.name);
@@ -90,9 +89,26 @@ impl ComposeOptions {
     }
 }
 
-/// Removes a request's values for the secrets that the deployed project uses.
-pub(super) fn keep_secrets(request: &mut DeployRequest, deployed: &ProjectSpec) {
-    request.secrets.retain(|name, _| deployed.pins().all(|pin| pin.secret.name != *name));
+/// Makes a request leave the deployed services with the secrets that they have.
+pub(super) async fn keep_secrets(
+    api: &Api,
+    deployment: &mut Deployment,
+    deployed: &ProjectSpec,
+) -> Result<(), CliError> {
+    deployment.request.secrets.retain(|name, _| deployed.pins().all(|pin| pin.secret.name != *name));
+
+    let is_selected = |name: &WorkloadName| deployment.spec.workloads().any(|(own, ..)| own == name);
+    let selected = deployed.workloads().filter(|(name, ..)| is_selected(name));
+    let pins: Vec<&Pin> = selected.flat_map(|(_, container, _)| &container.pins).collect();
+    if pins.is_empty() || !deployment.has_run_actions() {
+        return Ok(());
+    }
+    // A new config gets the newest version of each secret, which may be one that was rolled back, or isn't rolled out yet.
+    let newest = api.secrets().await?;
+    let is_outdated =
+        |pin: &&Pin| newest.iter().any(|it| it.secret == pin.secret && it.version != pin.version);
+    deployment.request.no_recreate |= pins.iter().any(is_outdated);
+    Ok(())
 }
 
 /// Returns true if a command that doesn't name a task runs it again. Updates repeat such a task anyway, so that is safe. A hook runs

@@ -121,7 +121,7 @@ impl Facts {
         if let (Goal::Compose(ComposeOptions { keeps_secrets: true, .. }), Some(deployed)) =
             (intent.goal, &self.deployed)
         {
-            containers::keep_secrets(&mut deployment.request, deployed);
+            containers::keep_secrets(api, deployment, deployed).await?;
         }
         links::record(deployment);
         self.undone_commit = commits::add_to_request(api, deployment).await?;

@@ -144,7 +144,11 @@ impl Project {
             }
             Verb::Up { scale, .. } => {
                 next.up(command, &Checkout { replicas: scale.unwrap_or(checkout.replicas), ..*checkout });
-                let is_declined = command.user.has_terminal() && next.password != self.password;
+                let mut passwords =
+                    self.services.values().filter_map(|spec| spec.password).chain(self.password);
+                let changes_password =
+                    self.password.is_none() || passwords.any(|old| Some(old) != next.password);
+                let is_declined = command.user.has_terminal() && changes_password;
                 may_be_refused = !command.consents && (is_declined || self.changes_data(&next));
             }
             Verb::Rollback => {

@@ -12,22 +12,24 @@ use mill_api::plan::{Warning, WarningCode};
 use mill_api::{ApiError, Code};
 use mill_fsm::{Cluster, Project};
 use mill_model::pushed_image::CLUSTER_REGISTRY;
-use mill_model::{ContainerSpec, DeployId, ImageRef, Pin, ProjectSpec, SecretId};
+use mill_model::{ContainerSpec, DeployId, ImageRef, Pin, ProjectSpec, SecretId, WorkloadName};
 
 use super::images::containers_mut;
 use crate::server::Server;
 
-/// Changes the target of a rollback to the deploy `to`, and returns a warning for each thing that it keeps.
+/// Changes the target of a rollback to the deploy `to`, of all or of some services, and returns a warning for each thing that it keeps.
 pub(super) fn keep(
     server: &Server,
     cluster: &Cluster,
     project: &Project,
-    to: DeployId,
+    (to, services): (DeployId, &BTreeSet<WorkloadName>),
     target: &mut ProjectSpec,
 ) -> Result<Vec<Warning>, ApiError> {
     // The data of a project that is down has followed its last config.
     let Some(present) = mill_views::risks::last_spec(cluster, &project.name) else { return Ok(vec![]) };
-    let hint = format!("`mill rollback {} --to {to} --exact` returns all of #{to}", project.name);
+    let options: Vec<String> = services.iter().map(|name| format!(" --service {name}")).collect();
+    let hint =
+        format!("`mill rollback {}{} --to {to} --exact` returns that too", project.name, options.concat());
     let warning = |message| Warning::new(WarningCode::Other, message, &hint);
 
     let versions = current_passwords(server, cluster, &present, target);

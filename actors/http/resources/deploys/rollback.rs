@@ -42,7 +42,7 @@ pub(super) async fn begin(
     }
     let mut warnings = vec![];
     if !exact {
-        warnings = databases::keep(&server, &cluster, project, past.deploy, &mut target)?;
+        warnings = databases::keep(&server, &cluster, project, (past.deploy, &services), &mut target)?;
     }
     grants::apply(&cluster, &caller.grant, &mut target, cluster.is_preview(&name))?;
     cluster.choices(&name).close_ports(&mut target);

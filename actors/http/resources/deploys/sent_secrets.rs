@@ -13,10 +13,10 @@ use mill_api::secrets::Value;
 use mill_api::{ApiError, Code};
 use mill_config::ClusterFacts;
 use mill_drivers::seal::Seal;
-use mill_fsm::Cluster;
 use mill_fsm::project_change::pin_secret;
+use mill_fsm::{Cluster, DeployKind, DeployRecord};
 use mill_model::limits::SECRETS_MAX;
-use mill_model::{ProjectName, ProjectSpec, SecretBox, SecretId, SecretName, WorkloadName};
+use mill_model::{Pin, ProjectName, ProjectSpec, SecretBox, SecretId, SecretName, WorkloadName};
 use mill_secrets::SecretIndex;
 
 use super::images::containers_mut;
@@ -176,6 +176,30 @@ impl NewSecrets {
         }
         Ok(())
     }
+}
+
+/// Warns of each secret whose newest version a rollback has undone, and which the target would get again.
+pub(super) fn undone_versions(cluster: &Cluster, target: &ProjectSpec) -> Vec<Warning> {
+    let Some(project) = cluster.projects.get(&target.name) else { return vec![] };
+    let present = project.spec();
+    let is_rollback = |past: &DeployRecord| matches!(past.kind, DeployKind::Rollback { .. });
+    let was_undone = |pin: &&Pin| {
+        let mut since = project.history.iter().skip_while(|past| past.target.pins().all(|used| used != *pin));
+        present.pins().any(|now| now.secret == pin.secret && now.version < pin.version)
+            && since.any(is_rollback)
+    };
+
+    let undone: BTreeSet<&Pin> = target.pins().filter(was_undone).collect();
+    let warning = |Pin { secret, version }: &Pin| {
+        Warning::new(
+            WarningCode::SecretChanged,
+            format!("the secret {secret} gets its version {version} again, which a rollback has undone"),
+            format!(
+                "to keep the present value, set it again; `mill secret history {secret}` lists the versions"
+            ),
+        )
+    };
+    undone.into_iter().map(warning).collect()
 }
 
 fn newest(cluster: &Cluster, id: &SecretId, seal: &dyn Seal) -> Option<SecretBox<Vec<u8>>> {

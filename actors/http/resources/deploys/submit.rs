@@ -19,7 +19,7 @@ use mill_views::plan::Notes;
 use super::apply::{self, DeployIntent, about_services, begin};
 use super::images::{UnresolvedImage, check_registries, pin};
 use super::mount_access::{MountPolicy, deployed_specs};
-use super::sent_secrets::NewSecrets;
+use super::sent_secrets::{self, NewSecrets};
 use super::{
     abstract_sockets, anonymous_volumes, grants, image_settings, mounts, node_data, origin, privileges,
     production_paths, pushed_images, run_actions, volume_sizes,
@@ -245,6 +245,7 @@ impl PreparedDeploy {
         routes::check_forward_auth(&cluster, target)?;
         origin::check_client(&cluster, target, request)?;
         self.warnings.extend(exposure::removed_protections(&cluster, target));
+        self.warnings.extend(sent_secrets::undone_versions(&cluster, target));
 
         self.unchanged_files = node_data::unchanged_files(server, &cluster, target).await;
         for (name, warnings) in mill_views::data_risks::of(&cluster, target, &self.unchanged_files) {
