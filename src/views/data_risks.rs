@@ -1,6 +1,6 @@
 //! Finds the paths to which a deploy would give other data than they have.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::path::Path;
 
@@ -33,29 +33,39 @@ pub fn downgrades(cluster: &Cluster, target: &ProjectSpec) -> Vec<Warning> {
     warnings
 }
 
-/// Lists the paths of a node that the project may write and the target doesn't, each with the time of its first deploy. A path
-/// that may be older than the project's history is left out.
-pub fn dropped_paths(
-    cluster: &Cluster,
-    target: &ProjectSpec,
-    node: &NodeName,
-) -> BTreeMap<String, Timestamp> {
+/// A path of a node that the project may write, and in whose place a target mounts another one.
+pub struct DroppedPath {
+    pub path: String,
+    pub replacement: String,
+    /// The time of the first deploy that mounted it.
+    pub deployed_at: Timestamp,
+}
+
+/// Lists those of one node. A path that may be older than the project's history is left out.
+pub fn dropped_paths(cluster: &Cluster, target: &ProjectSpec, node: &NodeName) -> Vec<DroppedPath> {
     let Some(history) = cluster.projects.get(&target.name).map(|project| &project.history) else {
-        return BTreeMap::new();
+        return vec![];
     };
     let writes = |spec: &ProjectSpec, path: &str| {
         spec.containers().flat_map(ContainerSpec::writable_mounts).any(|mount| mount.source == path)
     };
 
     let users = cluster.storage_of(&target.name).users;
-    let mut dropped = BTreeMap::new();
-    for (_, container, _) in users.workloads().filter(|(.., place)| pinned_node(place) == Some(node)) {
+    let mut dropped = vec![];
+    for (name, container, _) in users.workloads().filter(|(.., place)| pinned_node(place) == Some(node)) {
         for mount in container.writable_mounts().filter(|mount| !writes(target, &mount.source)) {
             let first = history.iter().enumerate().find(|(_, past)| writes(&past.target, &mount.source));
+            let mut successors =
+                target.workloads().filter(|(own, ..)| *own == name).flat_map(|(_, it, _)| &it.options.mounts);
             if let Some((index, past)) = first
+                && let Some(successor) = successors.find(|new| new.path == mount.path)
                 && (index > 0 || history.len() < HISTORY_KEPT)
             {
-                dropped.insert(mount.source.clone(), past.started_at);
+                dropped.push(DroppedPath {
+                    path: mount.source.clone(),
+                    replacement: successor.source.clone(),
+                    deployed_at: past.started_at,
+                });
             }
         }
     }

@@ -39,6 +39,8 @@ fn release_directory_may_replace_a_file_that_no_container_has_changed() {
             root.expect(&up(2), exit).await;
             if exit == Exit::Ok {
                 root.expect(&format!("rollback {project}"), Exit::Ok).await;
+                fs::remove_dir_all(root.path(&format!("{project}/2"))).unwrap();
+                root.expect(&format!("rollback {project}"), Exit::Refused).await;
             }
         }
     });
@@ -53,8 +55,9 @@ fn plan_names_the_reset_for_a_data_directory_that_was_moved_away() {
         root.write("data/rows", "old format");
         root.expect("up", Exit::Ok).await;
         pass(secs(10)).await;
-        root.expect("stop", Exit::Ok).await;
         fs::rename(root.path("data"), root.path("data.old")).unwrap();
+        assert!(root.expect("restart web", Exit::Refused).await.contains("couldn't start again"));
+        root.expect("stop", Exit::Ok).await;
         fs::create_dir(root.path("data")).unwrap();
 
         for line in ["plan", "up --yes"] {

@@ -67,6 +67,8 @@ fn terminal_gets_all_findings_with_one_question_and_the_plan_has_the_same() {
         }
         assert_eq!(node.fakes.containers.running(), running);
 
+        assert!(laptop.expect("restart web", Exit::Ok).await.contains("/site is empty now"));
+
         laptop.answer = Some("y");
         let text = laptop.expect("compose run -d web", Exit::Ok).await;
         assert_eq!(text.matches("? [").count(), 1, "{text}");

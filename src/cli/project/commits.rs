@@ -44,14 +44,28 @@ pub(super) async fn add_to_request(
     deployment.request.preconditions =
         revision.is_some().then_some(Preconditions { revision, keeps_data: false });
 
-    let Some((own, deployed)) = deployment.request.commit.clone().zip(commit) else { return Ok(None) };
+    Ok(compare(deployment, deployment.request.commit.clone(), commit).await)
+}
+
+/// The same for a command that uploads only the files of a Compose project.
+pub(super) async fn undone_by_files(deployment: &Deployment) -> Option<UndoneCommit> {
+    let deployed = deployment.compose.as_ref()?.model.deployed().commit.clone()?;
+    compare(deployment, git::commit_of(&deployment.directory).await, Some(deployed)).await
+}
+
+async fn compare(
+    deployment: &Deployment,
+    own: Option<Commit>,
+    deployed: Option<Commit>,
+) -> Option<UndoneCommit> {
+    let (own, deployed) = own.zip(deployed)?;
     // The branch of a pull request is often rewritten.
     if own.id == deployed.id || deployment.is_preview() {
-        return Ok(None);
+        return None;
     }
-    Ok(match git::ancestry(&deployment.directory, &deployed).await {
-        None | Some(Ancestry::Contains) => None,
-        Some(Ancestry::Older) => Some(UndoneCommit { own, deployed, is_older: true }),
-        Some(Ancestry::Lacks) => Some(UndoneCommit { own, deployed, is_older: false }),
-    })
+    match git::ancestry(&deployment.directory, &deployed).await? {
+        Ancestry::Contains => None,
+        Ancestry::Older => Some(UndoneCommit { own, deployed, is_older: true }),
+        Ancestry::Lacks => Some(UndoneCommit { own, deployed, is_older: false }),
+    }
 }

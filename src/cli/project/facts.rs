@@ -38,6 +38,8 @@ pub(crate) struct Facts {
     pub(super) node_paths: NodePaths,
     pub(super) undone_commit: Option<UndoneCommit>,
     pub(super) builds: PendingBuilds,
+    /// The services that run a build, because their images can't be pulled.
+    pub(super) unpullable: BTreeSet<WorkloadName>,
     pub(super) grants: Vec<OfferedGrant>,
     pub(super) proposal: Proposal,
     pub(super) initial_data: Option<InitialData>,
@@ -65,6 +67,7 @@ impl Facts {
             node_paths: NodePaths::default(),
             undone_commit: None,
             builds: PendingBuilds::default(),
+            unpullable: BTreeSet::new(),
             grants: vec![],
             proposal: Proposal::default(),
             initial_data: None,
@@ -97,7 +100,10 @@ impl Facts {
 
         match intent.goal {
             Goal::Adopt => {}
-            Goal::Restart => self.builds = PendingBuilds::of_files(api, deployment).await?,
+            Goal::Restart => {
+                self.builds = PendingBuilds::of_files(api, deployment).await?;
+                self.undone_commit = commits::undone_by_files(deployment).await;
+            }
             Goal::Deploy { .. } | Goal::Up | Goal::Compose(_) | Goal::Run => {
                 let is_deployed =
                     self.is_deploying || self.deployed.iter().any(|spec| spec.workloads().next().is_some());

@@ -139,6 +139,8 @@ fn local_findings(facts: &Facts, goal: Goal) -> Result<Vec<Finding>, CliError> {
     findings.extend(mounts::undeployed_files(deployment));
     findings
         .extend(facts.builds.warnings().map(|warning| Finding::of_warning(FindingKind::Warning, warning)));
+    findings.extend(facts.deployed.iter().flat_map(|deployed| mounts::emptied_uploads(deployment, deployed)));
+    findings.extend(facts.undone_commit.iter().map(|undone| undone.finding()));
     match goal {
         Goal::Restart => {
             // A restart copies nothing, so there is nothing to decide.
@@ -153,6 +155,9 @@ fn local_findings(facts: &Facts, goal: Goal) -> Result<Vec<Finding>, CliError> {
         Goal::Deploy { .. } | Goal::Up | Goal::Compose(_) | Goal::Run => {}
     }
 
+    findings.extend(facts.unpullable.iter().map(|name| {
+        Finding::new(FindingKind::Warning, format!("the image of {name} can't be pulled, so it runs a build"))
+    }));
     findings.extend(twin::findings(&facts.twins, deployment));
     findings.extend(server_files::finding(&facts.server_files, deployment));
     findings.extend(mounts::running_writer(deployment, &facts.allocs));
@@ -166,8 +171,6 @@ fn local_findings(facts: &Facts, goal: Goal) -> Result<Vec<Finding>, CliError> {
     findings.extend(facts.proposal.finding(deployment));
     findings.extend(choices::reminders(deployment));
     findings.extend(passwords::findings(deployment, facts.deployed.as_ref()));
-    findings.extend(facts.deployed.iter().flat_map(|deployed| mounts::emptied_uploads(deployment, deployed)));
-    findings.extend(facts.undone_commit.iter().map(|undone| undone.finding()));
     findings.extend(facts.initial_data.iter().flat_map(|data| data.findings(deployment)));
     findings.extend(host_mounts(&facts.grants));
     if matches!(goal, Goal::Compose(own) if own.orphans == Orphans::Warn) {

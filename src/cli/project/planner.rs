@@ -47,9 +47,10 @@ impl Planner<'_> {
         deployment.require_state()?;
         let unpullable = unpullable(api, &deployment).await;
         if !unpullable.is_empty() {
-            deployment = self.read_building(unpullable).await?;
+            deployment = self.read_building(unpullable.clone()).await?;
         }
-        Plan::new(Box::pin(Facts::gather(&self.intent, api, deployment)).await?, &self.intent)
+        let facts = Box::pin(Facts::gather(&self.intent, api, deployment)).await?;
+        Plan::new(Facts { unpullable, ..facts }, &self.intent)
     }
 
     /// Plans, asks, and begins the deploy.

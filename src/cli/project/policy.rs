@@ -116,7 +116,9 @@ pub(crate) const fn rule(kind: FindingKind) -> (Level, &'static str) {
             (QUESTION, "`--data-from` copies data to an environment without a `clean-task`.")
         }
         Kind::Adoption => (QUESTION, "`mill adopt` stops Docker's containers."),
-        Kind::SecretChanged => (Doubt, "A stored secret gets another value."),
+        Kind::SecretChanged => {
+            (Doubt, "A stored secret gets another value, or one that a rollback has undone.")
+        }
         Kind::SecretShared => (Doubt, "Another environment gets a secret of production."),
         Kind::PasswordRemoved => (Doubt, "A service loses a password that an env file lacks."),
         Kind::ProtectionRemoved => (Doubt, "A protected route becomes open to anyone."),
@@ -161,7 +163,8 @@ anything. `mill plan` and `--dry-run` print that plan. This page lists the findi
 
 On a terminal, a command prints all findings and asks at most one question. Enter declines, except for the
 [choices of a first deploy](../start/servers.md#the-choices-of-a-first-deploy). A command that is refused or declined changes nothing.
-A refusal exits with 4, and so does `mill plan` then. `mill compose` has Docker's exit codes instead.
+A refusal exits with 4, and so does `mill plan` then. An error in the files exits with 2, and `mill compose` has Docker's exit codes.
+A restart whose files can't be uploaded keeps the deployed ones, with a warning.
 
 | Finding | Terminal | Script | With `--yes` |
 |---|---|---|---|

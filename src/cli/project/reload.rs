@@ -42,7 +42,10 @@ pub(super) async fn prepare(
         Ok::<_, CliError>((plan, is_uploaded))
     };
     let reason = match Box::pin(planned).await {
-        Err(error) => error.message,
+        Err(error) => {
+            let complaint = error.config.as_ref().and_then(|config| config.complaints.list.first());
+            complaint.map_or_else(|| error.in_a_line(), |complaint| complaint.message.clone())
+        }
         Ok((plan, is_uploaded)) => {
             plan.require_no_refusal()?;
             if !is_uploaded {

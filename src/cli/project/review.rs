@@ -19,7 +19,7 @@ impl Review {
         Self { audience, question: question.into(), accepted: vec![] }
     }
 
-    /// Fails unless the command may go on with these findings.
+    /// Fails unless the command may continue with these findings.
     pub(crate) fn accept(&mut self, ui: &mut Ui<'_>, findings: &[Finding]) -> Result<(), CliError> {
         let mut new: Vec<Finding> = vec![];
         for finding in findings {

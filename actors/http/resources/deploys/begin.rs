@@ -15,6 +15,7 @@ use mill_model::limits::REPLICAS_MAX;
 use mill_model::{ContainerSpec, DeployId, ProjectName, ProjectSpec, RunAction, Workload, WorkloadName};
 
 use super::apply::{DeployIntent, begin};
+use super::node_data;
 use crate::caller::Caller;
 use crate::lookup;
 use crate::lookup::no_such_workload;
@@ -82,6 +83,7 @@ async fn scale(
 
 async fn restart(Call { server, caller, .. }: Call, workload: Workload) -> Answer<Deploy> {
     let spec = spec_with(&server, &caller, &workload)?;
+    node_data::check_restart(&server, &spec, &[&workload.name]).await?;
     let kind = DeployKind::Restart { service: workload.name };
     let wanted = DeployIntent::new(kind, Arc::new(spec));
     begin(&server, caller, wanted).await
@@ -115,6 +117,9 @@ async fn set_run_state(
         if action != RunAction::Stop {
             service.replicas = project.last_replicas(&service.name).unwrap_or(1);
         }
+    }
+    if action == RunAction::Restart {
+        node_data::check_restart(&server, &spec, &Vec::from_iter(&services)).await?;
     }
     let wanted = DeployIntent {
         grace,

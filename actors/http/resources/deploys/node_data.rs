@@ -3,15 +3,17 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
+use mill_api::{ApiError, Code};
 use mill_fsm::Cluster;
 use mill_fsm::volume::Volume;
-use mill_model::{ProjectSpec, VolumeId};
+use mill_model::{ProjectSpec, VolumeId, WorkloadName};
+use mill_views::data_risks::{self, DroppedPath};
+use mill_views::missing_data;
 use mill_views::plan::Notes;
-use mill_views::{data_risks, missing_data};
 
 use crate::server::Server;
 
-/// Lists the text files of this node that the target no longer mounts, and that haven't changed since their first deploy. They
+/// Lists the text files of this node in whose place the target mounts another one, and that haven't changed since their first deploy. They
 /// are configuration, though their mounts lack `ro`.
 pub(super) async fn unchanged_files(
     server: &Server,
@@ -20,8 +22,13 @@ pub(super) async fn unchanged_files(
 ) -> BTreeSet<String> {
     let volumes = &server.backend.drivers().volumes;
     let mut unchanged = BTreeSet::new();
-    for (path, deployed_at) in data_risks::dropped_paths(cluster, target, &server.node_name()) {
-        if volumes.text_file_changed_at(PathBuf::from(&path)).await.is_some_and(|at| at < deployed_at) {
+    for DroppedPath { path, replacement, deployed_at } in
+        data_risks::dropped_paths(cluster, target, &server.node_name())
+    {
+        let changed_at = volumes.text_file_changed_at(PathBuf::from(&path)).await;
+        // The directory of an old release may be gone.
+        let is_replaced = volumes.text_file_changed_at(replacement.into()).await.is_some();
+        if is_replaced && changed_at.is_some_and(|at| at < deployed_at) {
             unchanged.insert(path);
         }
     }
@@ -46,6 +53,22 @@ pub(super) async fn note_missing(
             }
         }
     }
+}
+
+/// Refuses to restart a service that couldn't start again.
+pub(super) async fn check_restart(
+    server: &Server,
+    spec: &ProjectSpec,
+    services: &[&WorkloadName],
+) -> Result<(), ApiError> {
+    let mut notes = Notes::new();
+    note_missing(server, &server.cluster(), spec, &mut notes).await;
+    let mut missing = notes.into_iter().filter(|(name, _)| services.contains(&name));
+    let Some((name, warning)) = missing.find_map(|(name, mut all)| Some((name, all.pop()?))) else {
+        return Ok(());
+    };
+    let error = ApiError::new(Code::Conflict, format!("{}/{name} couldn't start again", spec.name));
+    Err(ApiError { hint: warning.hint, ..error.because(warning.message) })
 }
 
 /// The state follows the disk by a few seconds, and a script is quicker. So this node's directories are inspected now.

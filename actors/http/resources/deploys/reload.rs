@@ -14,7 +14,7 @@ use mill_model::{ContainerSpec, ProjectSpec, SecretId, Workload};
 use super::apply::{DeployIntent, begin};
 use super::begin::spec_with;
 use super::images::containers_mut;
-use super::{pushed_images, submit};
+use super::{node_data, pushed_images, submit};
 use crate::lookup;
 use crate::router::{Answer, Call, Router};
 
@@ -64,6 +64,7 @@ async fn reload(
         }
     }
     check_size(&target)?;
+    node_data::check_restart(&server, &target, &[&workload.name]).await?;
     let unavailable = pushed_images::check_files(&cluster, &server.down(), &caller.role, &target)?;
     if let Some((_, reason)) = unavailable.into_iter().find(|(name, _)| *name == workload.name) {
         return Err(ApiError::new(Code::NoImage, reason).hint(pushed_images::HINT));
