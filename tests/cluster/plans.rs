@@ -4,6 +4,7 @@ use std::fs;
 
 use mill_api::tokens::CreateToken;
 use mill_cli::Exit;
+use mill_drivers::images::ImageConfig;
 use mill_model::RoleName;
 
 use super::backups::set_store;
@@ -103,6 +104,24 @@ fn copy_of_production_names_the_variables_from_the_local_env_file() {
             "{text}"
         );
         assert_eq!(node.cluster().volumes.len(), 1);
+    });
+}
+
+#[test]
+fn image_that_is_still_to_be_uploaded_is_assumed_to_keep_its_volumes() {
+    run_test(async || {
+        let node = only_node().await;
+        let volumes = Some([("/cache".to_owned(), serde_json::json!({}))].into());
+        let config = ImageConfig { volumes, ..ImageConfig::default() };
+        node.fakes.images.set_config(&"registry.test/web:v1".parse().unwrap(), config);
+        let laptop = deployed(&node).await;
+
+        for (image, is_detached) in
+            [("mill.local/notes/web:to-be-uploaded", false), ("registry.test/other:v1", true)]
+        {
+            let plan = laptop.expect(&format!("plan --image web={image}"), Exit::Ok).await;
+            assert_eq!(plan.contains("/cache has its data in"), is_detached, "{plan}");
+        }
     });
 }
 

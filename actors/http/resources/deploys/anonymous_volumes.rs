@@ -10,7 +10,7 @@ use mill_fsm::{Cluster, Project, service_hash};
 use mill_model::spec::{AnonymousVolume, VolumeUser};
 use mill_model::{ContainerSpec, ProjectSpec, WorkloadName};
 
-use super::image_settings::{settings, unchanged};
+use super::image_settings::{readable, settings, unchanged};
 use crate::server::Server;
 
 /// Gives each service with `keep-image-volumes` the volumes of its image. The specs must be complete otherwise.
@@ -36,6 +36,13 @@ pub(super) async fn add_from_images(
     for (name, image) in settings(server, services.into_iter()).await {
         let deployed = unchanged(cluster, &parsed.spec, &name);
         let Some(service) = parsed.spec.services.iter_mut().find(|spec| spec.name == name) else { continue };
+        if readable(server, service.container.image.clone()).is_none() {
+            // A plan can't know the volumes of an image that is still to be uploaded. The deploy checks them.
+            if let Some(present) = project.and_then(|project| project.services.get(&name)) {
+                carry_over(&present.spec.container, &mut service.container);
+            }
+            continue;
+        }
         match (image, deployed) {
             (Ok(image), _) => {
                 let paths = image.unmounted_volumes(&service.container).into_iter();

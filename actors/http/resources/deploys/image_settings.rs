@@ -154,7 +154,7 @@ pub(super) async fn settings(
 }
 
 /// Returns the image whose settings count. A plan may name one that is still to be built: the newest of its name stands for it.
-fn readable(server: &Server, image: ImageRef) -> Option<ImageRef> {
+pub(super) fn readable(server: &Server, image: ImageRef) -> Option<ImageRef> {
     let Some(id) = image.pushed_id() else { return Some(image) };
     let (cluster, down) = (server.cluster(), server.down());
     if why_unavailable(&cluster, &down, &image).is_none() || !cluster.image_users(&id).is_empty() {
