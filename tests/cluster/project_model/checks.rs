@@ -239,8 +239,10 @@ impl Checker {
 
     fn check_plan(&self, attempts: &[Attempt], predicts_refusal: Option<bool>) -> Result<(), Violation> {
         let ([only], Some(predicted)) = (attempts, predicts_refusal) else { return Ok(()) };
-        let Some(exit) = only.exit() else { return Ok(()) };
-        let is_refused = exit != Exit::Ok && !crashes(&only.command);
+        let Some(Output { exit, text }) = &only.output else { return Ok(()) };
+        // A deploy that would crash may be refused before it begins.
+        let is_refused =
+            *exit != Exit::Ok && (!crashes(&only.command) || text.contains("needs confirmation"));
         self.ensure(predicted == is_refused, Promise::RefusalChangesNothing, || {
             format!("`plan` predicted a refusal: {predicted}")
         })
