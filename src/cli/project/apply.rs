@@ -131,8 +131,10 @@ async fn delete_anonymous_volumes(
     deployment: &Deployment,
     volumes: &BTreeMap<VolumeName, WorkloadName>,
 ) -> Result<(), CliError> {
-    // A deploy that would be refused deletes nothing.
-    deployment.forecast(api).await?;
+    // A deploy that would be refused deletes nothing. The cluster may have changed during the builds.
+    if let Some(finding) = forecast::unplaceable_renewal(&deployment.forecast(api).await?) {
+        return Err(review::refusal(&[finding], Action::Refuse));
+    }
 
     let project = &deployment.spec.name;
     let deployed = deployed_spec(api, project).await?;

@@ -28,6 +28,13 @@ pub(super) fn findings(forecast: &Forecast, deployment: &Deployment) -> Vec<Find
     findings
 }
 
+/// Returns the finding that stops a deploy which deletes volumes first, if a replica fits on no node.
+pub(super) fn unplaceable_renewal(forecast: &Forecast) -> Option<Finding> {
+    let message = format!("{} can't be deployed right now", forecast.project);
+    let finding = Finding::new(FindingKind::UnplaceableRenewal, message).hint("`mill plan` shows why");
+    forecast.is_refused().then_some(finding)
+}
+
 const fn risk(code: WarningCode) -> Option<FindingKind> {
     match code {
         WarningCode::DataDetached => Some(FindingKind::DataDetached),

@@ -60,13 +60,8 @@ impl Plan {
         let mut findings = local_findings(&facts, intent.goal)?;
         if let Some(forecast) = &forecast {
             findings.extend(forecast::findings(forecast, &facts.deployment));
-            if forecast.is_refused()
-                && steps.iter().any(|step| matches!(step, Step::DeleteAnonymousVolumes(_)))
-            {
-                let message = format!("{} can't be deployed right now", forecast.project);
-                findings.push(
-                    Finding::new(FindingKind::UnplaceableRenewal, message).hint("`mill plan` shows why"),
-                );
+            if steps.iter().any(|step| matches!(step, Step::DeleteAnonymousVolumes(_))) {
+                findings.extend(forecast::unplaceable_renewal(forecast));
             }
         }
         Ok(Self { deployment: facts.deployment, builds: facts.builds, steps, findings, forecast, rejection })

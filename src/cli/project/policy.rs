@@ -164,7 +164,7 @@ anything. `mill plan` and `--dry-run` print that plan. This page lists the findi
 On a terminal, a command prints all findings and asks at most one question. Enter declines, except for the
 [choices of a first deploy](../start/servers.md#the-choices-of-a-first-deploy). A command that is refused or declined changes nothing.
 A refusal exits with 4, and so does `mill plan` then. An error in the files exits with 2, and `mill compose` has Docker's exit codes.
-A restart whose files can't be uploaded keeps the deployed ones, with a warning.
+A restart still takes place if you decline to upload its files, or if they can't be uploaded. It keeps the deployed ones, and warns.
 
 | Finding | Terminal | Script | With `--yes` |
 |---|---|---|---|
