@@ -1,4 +1,4 @@
-//! Lists allocs.
+//! Prints the table of allocs, with their phases and their use of resources.
 
 use mill_api::Pulling;
 use mill_api::allocs::Alloc;

@@ -1,4 +1,4 @@
-//! Prints events.
+//! Prints an event as one line, in the colour of its kind.
 
 use mill_api::events::Event;
 

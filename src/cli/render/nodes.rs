@@ -1,4 +1,4 @@
-//! Lists nodes.
+//! Prints the table of nodes, and their labels.
 
 use mill_api::nodes::{Node, NodeState};
 

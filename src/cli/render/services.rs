@@ -1,4 +1,4 @@
-//! Lists services.
+//! Prints the table of services, and its summary for `mill status`.
 
 use mill_api::allocs::WorkloadKind;
 use mill_api::services::{Service, ServiceState};

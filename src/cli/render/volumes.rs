@@ -1,4 +1,4 @@
-//! Lists volumes.
+//! Prints the table of volumes, with their backups and standby copies.
 
 use mill_api::standbys::StandbyStatus;
 use mill_api::volumes::Volume;

@@ -36,7 +36,7 @@ pub(crate) struct DeployIntent {
     pub(super) kept: BTreeSet<WorkloadName>,
     pub(super) secrets: NewSecrets,
     pub(super) origin: Option<ProjectOrigin>,
-    /// See [`super::node_data::unchanged_files`].
+    /// The node's files that no container has changed, so that other files may take their places.
     pub(super) unchanged_files: BTreeSet<String>,
 }
 
