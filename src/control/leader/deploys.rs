@@ -33,6 +33,7 @@ pub(super) fn advance(
 ) {
     let mut work = DeployContext { facts, deploy, failed: deploy.failed_step(), placing, decision };
     for step in deploy.steps.values() {
+        work.wake_after_exit_waits(step);
         match step.state {
             StepState::Waiting => work.waiting(step),
             StepState::Rolling if step.is_task => work.task(step),
@@ -216,6 +217,7 @@ impl<'a> DeployContext<'a, '_, '_> {
             Some(CanaryPhase::Promoted(at)) => at,
             Some(CanaryPhase::Starting) | None => step.started_at.unwrap_or(step.since),
         };
+        let begun = begun.max(self.last_awaited_exit(step, update.order).unwrap_or(begun));
         let deadline = begun.after(update.deadline);
         if deadline <= self.facts.now {
             return Some(self.too_late(step, update.deadline));

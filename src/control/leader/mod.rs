@@ -27,6 +27,7 @@ mod rollbacks;
 mod rollouts;
 mod schedules;
 pub mod session;
+mod shutdowns;
 mod sidecar_rollout;
 mod sidecars;
 mod spawns;

@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 
 use mill_fsm::{Change, DeployKind, Step, StepState};
-use mill_model::WorkloadName;
+use mill_model::{Workload, WorkloadName};
 
 use super::deploys::DeployContext;
 use super::readiness::Dependency;
+use super::shutdowns::signalled_at;
 use super::sidecar_rollout::dependencies_of_sidecars;
 use crate::stop_order::Dependencies;
 
@@ -23,7 +24,10 @@ type Wait<'a> = (&'a Step, &'a WorkloadName);
 impl<'a> DeployContext<'a, '_, '_> {
     pub(super) fn readiness(&mut self, step: &'a Step) -> Readiness {
         if step.is_stop() {
-            return self.wait_for(self.before_stop(step));
+            return match self.wait_for(self.before_stop(step)) {
+                Readiness::Ready if self.has_finishing_dependent(step) => Readiness::NotYet,
+                readiness => readiness,
+            };
         }
         if self.is_deferred_task(step) {
             let is_open =
@@ -111,6 +115,15 @@ impl<'a> DeployContext<'a, '_, '_> {
             }
         };
         steps.values().filter(comes_first).map(|other| (step, &other.name)).collect()
+    }
+
+    /// Returns true if an old replica that needs a removed service is still finishing its work.
+    fn has_finishing_dependent(&self, step: &'a Step) -> bool {
+        let is_finishing = |name: &WorkloadName| {
+            let workload = Workload { project: self.deploy.project.clone(), name: name.clone() };
+            self.facts.cluster.allocs_of(&workload).any(|alloc| signalled_at(alloc).is_some())
+        };
+        step.change == Change::Remove && self.dependents(&step.name).into_iter().any(is_finishing)
     }
 
     fn dependents(&self, name: &'a WorkloadName) -> BTreeSet<&'a WorkloadName> {

@@ -15,6 +15,7 @@ use super::handover::must_stop_first;
 use super::placement::{DownNodes, PlacementRequest, Placer, views};
 use super::readiness::replica;
 use super::rollouts::RolloutCause;
+use super::shutdowns::is_left_to_finish;
 use super::sidecars::Sidecars;
 use super::{Decision, LeaderInput};
 use crate::prefetch::PrefetchState;
@@ -63,6 +64,7 @@ impl<'a> NodeRollouts<'a> {
         let is_here = |alloc: &&Arc<Alloc>| alloc.is_live() && !alloc.is_task && !away.contains(&alloc.node);
         for alloc in facts.cluster.allocs_of(workload).filter(is_here) {
             match rollouts.get_mut(&alloc.node) {
+                Some(_) if order == UpdateOrder::StartFirst && is_left_to_finish(alloc, facts.now) => {}
                 Some(rollout) if alloc.version == version && !sidecars.displace(alloc) => {
                     rollout.new.push(sidecars.replica(alloc));
                 }

@@ -3,7 +3,7 @@
 use mill_fsm::level::REBALANCE;
 use mill_fsm::{Alloc, Cluster, Command, StopReason, Target, Version};
 use mill_model::spec::{Update, UpdateOrder, defaults};
-use mill_model::{AllocId, DeployId, Phase, Workload};
+use mill_model::{AllocId, DeployId, Phase, Timestamp, Workload};
 use mill_scheduler::{Action, Health, Rollout, RolloutStatus};
 
 use super::handover::must_stop_first;
@@ -11,6 +11,7 @@ use super::placement::{
     DownNodes, PlacementRequest, Placer, cant_begin, drains, failing_nodes, keeps_failing, leaves_node,
 };
 use super::readiness::replica;
+use super::shutdowns::is_left_to_finish;
 use super::sidecars::Sidecars;
 use super::{Decision, LeaderInput};
 
@@ -32,6 +33,7 @@ pub(super) struct RolloutInput<'a> {
     pub(super) sidecars: Sidecars<'a>,
     /// The order of `update`, unless a sidecar needs stop-first.
     pub(super) order: UpdateOrder,
+    pub(super) now: Timestamp,
 }
 
 impl<'a> RolloutInput<'a> {
@@ -55,6 +57,7 @@ impl<'a> RolloutInput<'a> {
             beside: None,
             sidecars,
             order,
+            now: facts.now,
         }
     }
 
@@ -135,17 +138,23 @@ impl<'a> RolloutInput<'a> {
         // Its node receives the stop order when it is back. Nothing waits for that.
         let there =
             live.filter(|alloc| alloc.stop.is_none() || !(self.is_lost(alloc) || self.is_unreached(alloc)));
-        let (new, old): (Vec<_>, Vec<_>) = there.partition(|alloc| self.stays(alloc));
+        let (mut new, mut old): (Vec<_>, Vec<_>) = there.partition(|alloc| self.stays(alloc));
         let hands_over = self
             .to
             .is_some_and(|to| old.iter().any(|alloc| must_stop_first(self.cluster, alloc, to.version)));
+        let order = if hands_over { UpdateOrder::StopFirst } else { self.order };
+        let want = self.to.map_or(0, |target| target.replicas);
+        if order == UpdateOrder::StartFirst && want > 0 {
+            new.retain(|alloc| !is_left_to_finish(alloc, self.now));
+            old.retain(|alloc| !is_left_to_finish(alloc, self.now));
+        }
         Rollout {
             new: new.into_iter().map(|alloc| self.sidecars.replica(alloc)).collect(),
-            want: self.to.map_or(0, |target| target.replicas),
+            want,
             old: old.into_iter().map(|alloc| replica(self.cluster, alloc)).collect(),
             keep: self.keep,
             parallel: self.update.parallel,
-            order: if hands_over { UpdateOrder::StopFirst } else { self.order },
+            order,
         }
     }
 

@@ -11,6 +11,7 @@ use mill_scheduler::Health;
 use super::placement::{PlacementRequest, Placer};
 use super::readiness::replica;
 use super::rollouts::RolloutCause;
+use super::shutdowns::is_left_to_finish;
 use super::sidecars::{final_failure, owner_of, stops_first};
 use super::{Decision, LeaderInput, coming_spec, desired_target, handover, stored_target};
 
@@ -46,12 +47,18 @@ impl<'a> SidecarRollout<'a> {
         let is_there = |it: &&Arc<Alloc>| {
             it.is_live() && !it.is_task && (it.stop.is_none() || it.status.phase != Phase::Lost)
         };
+        let is_awaited = |it: &&Arc<Alloc>| {
+            !is_running
+                || !is_left_to_finish(it, facts.now)
+                || stops_first(cluster, workload)
+                || handover::must_stop_first(cluster, it, to.version)
+        };
         Some(Self {
             cluster,
             wanted: PlacementRequest { workload, version: to.version, runnable },
             count: usize::try_from(count).unwrap_or(usize::MAX),
             owners: owners.collect(),
-            allocs: cluster.allocs_of(workload).filter(is_there).collect(),
+            allocs: cluster.allocs_of(workload).filter(is_there).filter(is_awaited).collect(),
             owner,
         })
     }

@@ -14,6 +14,7 @@ mod reboots;
 mod rollbacks;
 mod run_state;
 mod schedules;
+mod shutdowns;
 mod sidecars;
 mod spawns;
 mod standbys;

@@ -24,6 +24,8 @@ pub(crate) struct World {
     next_port: u16,
     /// Failures of allocs by image. Others become healthy, or exit with 0 if they are tasks.
     pub(super) fails: Vec<(&'static str, Failure)>,
+    /// Images whose containers keep running after the stop signal.
+    pub(super) finishing: Vec<&'static str>,
     pub(crate) fetching: PrefetchTracker,
     /// Fetch states that nodes report, by image. Other images are present as soon as they are requested.
     pub(crate) fetched: Vec<(&'static str, PrefetchState)>,
@@ -83,6 +85,7 @@ impl World {
             random: 7,
             next_port: 30_000,
             fails: vec![],
+            finishing: vec![],
             fetching: PrefetchTracker::default(),
             fetched: vec![],
             down: DownNodes::new(),
@@ -234,6 +237,7 @@ impl World {
             let image = self.cluster.runnables[&alloc.version.hash].container().image.repository.clone();
             let fails =
                 self.fails.iter().find(|(name, _)| *name == image).map(|(_, failure)| failure.clone());
+            let is_finishing = self.finishing.contains(&image.as_str());
             let mut status = alloc.status.clone();
             status.revision += 1;
             status.since = self.now;
@@ -241,6 +245,8 @@ impl World {
                 Some(Ended { incarnation: Incarnation(1), failure, at: self.now, code: None, overdue: false })
             };
             match (status.phase, &alloc.stop, fails) {
+                (Phase::Stopping, Some(_), _) if is_finishing => continue,
+                (_, Some(_), _) if is_finishing => status.phase = Phase::Stopping,
                 (_, Some(_), _) => status.phase = Phase::Stopped,
                 (Phase::Pending, None, _) => {
                     status.phase = Phase::Starting;
