@@ -5,7 +5,8 @@
 //!
 //! # Why
 //! A slot doesn't belong to a replica's number. After a failover two slots have served the same number, and the one that
-//! was used last has the current data.
+//! was used last has the current data. The order in which one deploy stops replicas says nothing about their data, so of
+//! those slots the oldest comes first.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,8 +17,9 @@ use mill_model::spec::{VolumeKind, VolumeMount, VolumeUser};
 use mill_model::volume::ReplicaPath;
 use mill_model::{ContainerSpec, NodeId, ProjectName, Timestamp, VolumeId, Workload, WorkloadName};
 
+use crate::level::SLOT_ORDER;
 use crate::volume::Volume;
-use crate::{Alloc, Cluster, DataRefusal, Node, Rejected};
+use crate::{Alloc, Cluster, DataRefusal, Node, Rejected, StepState};
 
 /// The use of an anonymous volume.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,7 +28,7 @@ pub struct VolumeOwner {
     pub slot: u32,
     /// Absolute path in the container. Empty for an outdated copy, which no replica gets again.
     pub path: String,
-    /// The last time at which a replica got it, or was told to stop with it.
+    /// The last time at which a replica got it, or at which its stop began.
     pub used_at: Timestamp,
 }
 
@@ -199,10 +201,16 @@ impl Cluster {
 
     /// Records that a stopping replica's volumes have the newest data.
     pub(crate) fn note_last_use(&mut self, alloc: &Alloc) {
+        let deploy = self.active_deploy(&alloc.workload.project).filter(|deploy| {
+            let step = deploy.steps.get(&alloc.workload.name);
+            self.level >= SLOT_ORDER
+                && step.is_some_and(|step| matches!(step.state, StepState::Rolling | StepState::RollingBack))
+        });
+        let used_at = deploy.and_then(|deploy| deploy.started_at).unwrap_or(self.time);
         for mount in &alloc.anonymous_volumes {
             let volume = self.volumes.get_mut(&VolumeId::new(&alloc.workload.project, &mount.name));
             if let Some(owner) = volume.and_then(|volume| volume.owner.as_mut()) {
-                owner.used_at = self.time;
+                owner.used_at = used_at;
             }
         }
     }

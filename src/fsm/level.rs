@@ -59,7 +59,8 @@ use crate::{DataCommand, NewDeploy};
 /// 26. Builders. Imports of anonymous volumes.
 /// 27. Deploys with run actions, also for tasks. Optional dependencies, and restarts with a dependency. One-off containers.
 ///     Variables in origins. Domains that outlast a project's volumes.
-pub const LEVEL: u32 = 27;
+/// 28. Volumes that become shared while they are used. Histories that keep their releases. The order of slots.
+pub const LEVEL: u32 = 28;
 
 /// The first at which a node may say what it is known by in the mesh.
 pub const MESH_KEYS: u32 = 4;
@@ -271,6 +272,15 @@ pub const ADOPTIONS: u32 = 26;
 
 /// The first level at which a deploy has run actions, and the other fields that Compose's commands need.
 pub const RUN_ACTIONS: u32 = 27;
+
+/// The first level at which a container shares a volume if one version of its project does.
+pub const PROJECT_SHARING: u32 = 28;
+
+/// The first level at which only a release displaces a release from a history.
+pub const KEPT_RELEASES: u32 = 28;
+
+/// The first level at which the slots that one deploy frees count as used at the same time.
+pub const SLOT_ORDER: u32 = 28;
 
 /// Levels before this one have no cluster any more: what they know isn't told apart from it.
 const OLDEST: u32 = 2;

@@ -22,6 +22,7 @@ use crate::anonymous::VolumeOwner;
 use crate::backup::BackupStatus;
 use crate::cloud::CloudDisk;
 use crate::cluster::Cluster;
+use crate::level::PROJECT_SHARING;
 use crate::presence::Presence;
 use crate::project::Project;
 use crate::standby::Standby;
@@ -105,13 +106,31 @@ impl Cluster {
         runnable.flat_map(|it| it.container().persistent_volumes()).chain(&alloc.anonymous_volumes)
     }
 
-    /// An alloc that has to end before another can have this mount. Two go together only if both share the volume, or one is a guest.
-    pub fn volume_rival(&self, project: &ProjectName, wanted: &VolumeMount) -> Option<&Alloc> {
-        let id = VolumeId::new(project, &wanted.name);
-        let rival = self
-            .volume_users(&id)
-            .find(|(_, mount)| !(mount.shared && wanted.shared || mount.guest || wanted.guest));
-        rival.map(|(alloc, _)| alloc)
+    /// An alloc that has to end before a workload can have this mount. Two go together only if they share the volume, or one is a guest.
+    pub fn volume_rival(&self, workload: &Workload, wanted: &VolumeMount) -> Option<&Alloc> {
+        let id = VolumeId::new(&workload.project, &wanted.name);
+        let goes_together = |user: &Alloc, mount: &VolumeMount| {
+            mount.shared && wanted.shared
+                || mount.guest
+                || wanted.guest
+                || self.deploy_shares(&id, [&workload.name, &user.workload.name])
+        };
+        self.volume_users(&id).find(|(user, mount)| !goes_together(user, mount)).map(|(user, _)| user)
+    }
+
+    /// Returns true if these workloads share a volume before or after the running deploy. Their containers of both versions
+    /// then do, or each would wait for the other.
+    fn deploy_shares(&self, id: &VolumeId, names: [&WorkloadName; 2]) -> bool {
+        let Some(deploy) = self.active_deploy(&id.project).filter(|_| self.level >= PROJECT_SHARING) else {
+            return false;
+        };
+        let shares = |container: &ContainerSpec| {
+            container.persistent_volumes().any(|it| it.name == id.name && it.shared)
+        };
+        let shares_before = |name| deploy.before.get(name).is_some_and(|it| shares(&it.spec.container));
+        let shares_after =
+            |name| deploy.target.workloads().any(|(own, container, _)| own == name && shares(container));
+        names.into_iter().all(shares_before) || names.into_iter().all(shares_after)
     }
 
     /// A service or task that mounts a volume by its present config, or by that of a deploy which hasn't ended.

@@ -78,10 +78,10 @@ pub const FAILURES_BEFORE_GIVEN_BACK: u32 = 5;
 /// wasn't ready, two bad luck.
 pub const FAILURES_BEFORE_ROLLBACK: u32 = 3;
 
-/// Deploys that a project's history keeps.
+/// Deploys that a project's history keeps. Only a successful release displaces another one, so there may be a few more.
 pub const HISTORY_KEPT: usize = 20;
 
-/// The newest deploys of a history, which are always kept. Beyond them, stops and starts go before any release does.
+/// The newest deploys of a history, which are always kept. Beyond them, failures, stops and starts go first.
 pub const HISTORY_RECENT: usize = 5;
 
 /// Ended allocs of a workload that stay listed, with their logs, so that a failed deploy can be looked into.

@@ -63,7 +63,7 @@ impl<'a> PlacementRequest<'a> {
             volumes,
             placed,
             volumes
-                .site(&self.workload.project, self.runnable.container())
+                .site(self.workload, self.runnable.container())
                 .or_else(|| handover::only_site(volumes.cluster(), *self)),
         );
         candidates.without(nodes, |node| host_port_clash(volumes.cluster(), node, self.runnable.container()))
@@ -270,7 +270,7 @@ impl<'a> Placer<'a> {
         let container = wanted.runnable.container();
         let nodes = self.nodes.get_or_insert_with(|| views(self.cluster, self.down));
         let only = std::slice::from_mut(nodes.iter_mut().find(|view| view.id == handover.node)?);
-        let site = self.volumes.site(project, container).or(handover.volume);
+        let site = self.volumes.site(wanted.workload, container).or(handover.volume);
         let node = wanted.candidates_with(only, &self.volumes, &[], site).place(only).ok()?;
         self.placed.entry((wanted.workload.clone(), wanted.version)).or_default().push(node);
         self.volumes.note(project, container, node);

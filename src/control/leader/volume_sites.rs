@@ -9,7 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use mill_fsm::volume::Volume;
 use mill_fsm::{Cluster, Runnable};
 use mill_model::spec::{VolumeMount, VolumeUser};
-use mill_model::{ContainerSpec, NodeId, ProjectName, ProjectSpec, Resources, VolumeId, WorkloadName};
+use mill_model::{
+    ContainerSpec, NodeId, ProjectName, ProjectSpec, Resources, VolumeId, Workload, WorkloadName,
+};
 use mill_scheduler::{CandidateNodes, NodeView, Request, VolumeSite, excluded};
 
 /// The nodes of volumes: those of the state, and those that a decision or a forecast has added to it.
@@ -52,10 +54,10 @@ impl<'a> VolumeSites<'a> {
     }
 
     /// A persistent volume of a container that has its node already. All of them are on one node.
-    pub(super) fn site(&self, project: &ProjectName, container: &'a ContainerSpec) -> Option<VolumeSite<'a>> {
+    pub(super) fn site(&self, workload: &Workload, container: &'a ContainerSpec) -> Option<VolumeSite<'a>> {
         let site = |mount: &'a VolumeMount| {
-            let user = self.cluster.volume_rival(project, mount).map(|alloc| &alloc.id);
-            Some(VolumeSite { user, ..self.free_site(project, mount)? })
+            let user = self.cluster.volume_rival(workload, mount).map(|alloc| &alloc.id);
+            Some(VolumeSite { user, ..self.free_site(&workload.project, mount)? })
         };
         // One that is in use tells more than one that is free.
         container

@@ -9,7 +9,7 @@ use crate::cluster::Cluster;
 use crate::command::{ApplyResult, CommandOutput};
 use crate::deploy::{Deploy, Outcome, StepState};
 use crate::event::EventKind;
-use crate::level::RUN_STATES;
+use crate::level::{KEPT_RELEASES, RUN_STATES};
 use crate::project::{DeployRecord, Project};
 use crate::project_change::NewDeploy;
 use crate::rejected::Rejected;
@@ -146,7 +146,7 @@ impl Cluster {
 
     fn remember(&mut self, deploy: &Deploy, outcome: Outcome) {
         let time = self.time;
-        let prefers_releases = self.level >= RUN_STATES;
+        let level = self.level;
         let Some(project) = self.projects.get_mut(&deploy.project) else { return };
         project.changed_at = time;
         if outcome == Outcome::Succeeded {
@@ -162,9 +162,7 @@ impl Cluster {
             ended_at: time,
             by: deploy.by.clone(),
         });
-        while project.history.len() > limits::HISTORY_KEPT {
-            let mut older = project.history.iter().take(limits::HISTORY_KEPT - limits::HISTORY_RECENT + 1);
-            let evicted = older.position(|past| prefers_releases && !past.is_release()).unwrap_or(0);
+        while let Some(evicted) = next_to_evict(project, level) {
             let rest = project.history.iter().enumerate().filter(|(index, _)| *index != evicted);
             project.history = rest.map(|(_, past)| past.clone()).collect();
         }
@@ -224,6 +222,21 @@ impl Cluster {
         self.runnables =
             self.runnables.iter().filter(|(hash, _)| used.contains(*hash)).map(clone_pair).collect();
     }
+}
+
+/// Returns the position of the next entry to drop from a history that is too long.
+fn next_to_evict(project: &Project, level: u32) -> Option<usize> {
+    let history = &project.history;
+    if history.len() <= limits::HISTORY_KEPT {
+        return None;
+    }
+    let mut older = history.iter().take(history.len() - limits::HISTORY_RECENT);
+    if level < KEPT_RELEASES {
+        return older.position(|past| level >= RUN_STATES && !past.is_release()).or(Some(0));
+    }
+    let is_target = |past: &DeployRecord| past.is_release() && past.outcome == Outcome::Succeeded;
+    let has_too_many = history.iter().filter(|past| is_target(past)).count() > limits::HISTORY_KEPT;
+    older.position(|past| !is_target(past)).or(has_too_many.then_some(0))
 }
 
 fn clone_pair<K: Clone, V: Clone>((key, value): (&K, &V)) -> (K, V) {

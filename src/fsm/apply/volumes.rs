@@ -73,7 +73,7 @@ impl Cluster {
             {
                 return Err(DataRefusal::InTransfer(id).into());
             }
-            if let Some(rival) = self.volume_rival(&id.project, mount) {
+            if let Some(rival) = self.volume_rival(&new.workload, mount) {
                 return Err(Rejected::VolumeUsed { volume: id, by: rival.workload.clone() });
             }
             let volume = match self.volumes.get(&id) {
@@ -347,7 +347,8 @@ mod tests {
         assert!(matches!(place(&mut cluster, &web, "web-3333", 1), Err(Rejected::VolumeElsewhere { .. })));
         place(&mut cluster, &web, "web-3333", 2).unwrap();
         let rival = |cluster: &Cluster, service: &ServiceSpec| {
-            cluster.volume_rival(&"shop".parse().unwrap(), &service.container.volumes[0]).is_some()
+            let workload = Workload { project: "shop".parse().unwrap(), name: service.name.clone() };
+            cluster.volume_rival(&workload, &service.container.volumes[0]).is_some()
         };
         assert_eq!([rival(&cluster, &web), rival(&cluster, &alone)], [false, true]);
 

@@ -349,9 +349,9 @@ fn disagreement(machine: &Machine, cluster: &Cluster) -> Option<String> {
 /// it.
 fn is_remembered(cluster: &Cluster, id: DeployId, project: &ProjectName) -> bool {
     let Some(project) = cluster.projects.get(project) else { return true };
-    // A full history drops stops and starts before older releases, but keeps its newest entries.
-    let is_full = project.history.len() == HISTORY_KEPT;
-    let first_certain = if is_full { HISTORY_KEPT - HISTORY_RECENT } else { 0 };
+    // A full history drops failures, stops and starts before older releases, but keeps its newest entries.
+    let is_full = project.history.len() >= HISTORY_KEPT;
+    let first_certain = if is_full { project.history.len() - HISTORY_RECENT } else { 0 };
     cluster.deploys.contains_key(&id)
         || project.history.get(first_certain).is_some_and(|past| id < past.deploy)
 }

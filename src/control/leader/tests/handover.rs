@@ -182,3 +182,17 @@ fn replica_keeps_running_if_the_successor_that_needs_its_files_may_not_use_its_n
     deploy(&mut world, ServiceSpec { place: on("node-1"), ..with_layer("v1", 1) });
     assert_eq!(deploy(&mut world, ServiceSpec { place: on("node-2"), ..with_volume("v2", 1) }), 1);
 }
+
+#[test]
+fn update_to_fewer_replicas_keeps_the_oldest_volume() {
+    let mut world = three_nodes();
+    world.fails.push(("broken", Failure::Exited { code: 1 }));
+    deploy(&mut world, with_volume("v1", 1));
+    let first = volumes(&world);
+
+    deploy(&mut world, with_volume("v1", 2));
+    deploy(&mut world, with_volume("v2", 1));
+    assert_eq!(volumes(&world), first);
+    deploy(&mut world, with_volume("broken", 3));
+    assert_eq!(volumes(&world), first);
+}

@@ -1,7 +1,7 @@
 //! Tests the stop, start and restart of services, and their order.
 
 use mill_fsm::EventKind;
-use mill_model::limits::HISTORY_KEPT;
+use mill_model::limits::{HISTORY_KEPT, HISTORY_RECENT};
 use mill_model::{ProjectSpec, RunAction, ServiceSpec};
 
 use super::sidecars::{owner, sidecar};
@@ -102,6 +102,23 @@ fn many_stops_and_starts_leave_the_target_of_a_rollback() {
     }
     assert_eq!(present(&world).rollback_target().map(|past| &past.target), Some(&shop("v1")));
     assert_eq!((present(&world).history.len(), world.cluster.deploys.len()), (HISTORY_KEPT, HISTORY_KEPT));
+}
+
+#[test]
+fn failed_deploys_displace_no_release() {
+    let release = |image: &str| project("shop", vec![service("web", image, 1, &[])], vec![]);
+    let mut world = World::new();
+    world.fails.push(("broken", Failure::Exited { code: 1 }));
+    let good = (0..=HISTORY_KEPT).map(|number| format!("v{number}"));
+    for image in good.chain(vec!["broken".to_owned(); HISTORY_KEPT]) {
+        world.begin(&release(&image), DeployKind::Deploy);
+        world.settle("shop/web");
+    }
+
+    let history = &present(&world).history;
+    assert_eq!(history[0].target, release("v1"));
+    assert_eq!(history.len(), HISTORY_KEPT + HISTORY_RECENT);
+    assert_eq!(world.cluster.deploys.len(), history.len());
 }
 
 #[test]

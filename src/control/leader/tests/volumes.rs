@@ -169,3 +169,33 @@ fn new_volumes_of_a_project_share_a_node_unless_they_are_replicas_or_do_not_fit(
         assert_eq!(world.spread("shop/db") == world.spread("shop/web"), is_together);
     }
 }
+
+#[test]
+fn volume_becomes_shared_and_exclusive_again_while_its_service_runs() {
+    for order in [UpdateOrder::StopFirst, UpdateOrder::StartFirst] {
+        let mut world = three_nodes();
+        deploy(&mut world, vec![mounting("a", &["x"], false)]);
+        let mut two = ServiceSpec { replicas: 2, ..mounting("a", &["x"], true) };
+        two.update.order = order;
+        let id = world.begin(&project("shop", vec![two], vec![]), DeployKind::Deploy);
+        assert_eq!(world.settle("shop/a"), 1);
+        assert_eq!((world.outcome(id), world.spread("shop/a")), (Outcome::Succeeded, [(1, 2)].into()));
+
+        assert_eq!(deploy(&mut world, vec![mounting("a", &["x"], false)]), [[(1, 1)].into()]);
+    }
+}
+
+#[test]
+fn service_waits_for_a_dependency_that_begins_to_share_its_volume_without_a_deadlock() {
+    let mut world = three_nodes();
+    deploy(&mut world, vec![mounting("a", &["x"], false)]);
+    let dependent = ServiceSpec { depends_on: vec!["b".parse().unwrap()], ..mounting("a", &["x"], true) };
+    deploy(&mut world, vec![dependent, mounting("b", &["x"], true)]);
+
+    // Now the dependency keeps the volume for itself.
+    let dependent = ServiceSpec { depends_on: vec!["b".parse().unwrap()], ..mounting("a", &[], false) };
+    let id = world
+        .begin(&project("shop", vec![dependent, mounting("b", &["x"], false)], vec![]), DeployKind::Deploy);
+    world.settle("shop/a");
+    assert_eq!(world.outcome(id), Outcome::Succeeded);
+}
