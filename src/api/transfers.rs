@@ -1,5 +1,7 @@
 //! Defines the routes and types by which volumes are moved, restored and imported, and backups are verified.
 
+use std::collections::BTreeMap;
+
 use mill_model::names::VolumeName;
 use mill_model::{Bytes, NodeName, ProjectName, Timestamp, TransferId, VolumeId, WorkloadName};
 use schemars::JsonSchema;
@@ -93,7 +95,7 @@ pub struct TransferRequest {
     /// True if an import may only create the volume, and is refused if it exists.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub only_new: bool,
-    /// A task that cleans the new data. Until a deploy has run it, the project can have no route or public port.
+    /// A task that cleans the new data. The project must have no services, and gets no route or public port until a deploy has run it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clean_task: Option<WorkloadName>,
 }
@@ -197,9 +199,12 @@ pub struct ReplacedData {
 }
 
 /// Selects the data that a volume gets back.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RevertRequest {
     /// The id of the replaced data.
     pub to: u64,
+    /// Other volumes of the project that are reverted in the same transfer, with the ids of their data on the same node.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub with: BTreeMap<VolumeName, u64>,
 }

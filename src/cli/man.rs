@@ -4,6 +4,7 @@
 mod compose_examples;
 mod env_examples;
 mod examples;
+mod volume_examples;
 
 use std::fs;
 use std::io;

@@ -54,6 +54,44 @@ impl VolumeArg {
     }
 }
 
+/// One volume, or all volumes of a project.
+#[derive(Debug, Args)]
+pub(crate) struct VolumeOrAll {
+    /// The volume, as `PROJECT/NAME`, or as `NAME` in the project's directory
+    #[arg(required_unless_present = "all")]
+    volume: Option<VolumeArg>,
+
+    /// Bring back all volumes of a project
+    #[arg(long, conflicts_with = "volume")]
+    all: bool,
+
+    /// Project for `--all`, instead of the current directory's
+    #[arg(short, long, value_name = "NAME", value_parser = parse_project, conflicts_with = "volume")]
+    project: Option<ProjectName>,
+}
+
+pub(crate) enum VolumeSelection {
+    One(VolumeId),
+    All(ProjectName),
+}
+
+impl VolumeOrAll {
+    pub(crate) fn resolve(&self, invocation: &Invocation) -> Result<VolumeSelection, CliError> {
+        if let Some(volume) = &self.volume {
+            return volume.resolve(invocation).map(VolumeSelection::One);
+        }
+        let project = match invocation.project(self.project.as_ref()) {
+            Some(named) => Some(named.clone()),
+            None => SourceArgs::default().whose(invocation)?,
+        };
+        project.map(VolumeSelection::All).ok_or_else(|| {
+            CliError::usage("`--all` needs a project")
+                .because("there is no project file here")
+                .hint("add `--project NAME`")
+        })
+    }
+}
+
 /// The option of commands that look names up in the current directory's project.
 #[derive(Debug, Default, Args)]
 pub(crate) struct ProjectOption {

@@ -138,6 +138,7 @@ impl Model {
             volumes: self.explicit_volume_names(),
             own_volumes: Some(self.active_volumes()),
             application: self.production().cloned(),
+            clean_task: self.environment().and_then(|it| likeness(it.clean_task.as_ref()?)?.parse().ok()),
             reserved_hosts: self.environments.hosts.clone(),
             link_targets: self.deployed().origin.as_ref().and_then(|origin| origin.link_targets.clone()),
             preview: self.environment().and_then(|environment| match &environment.kind {

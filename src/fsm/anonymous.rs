@@ -154,10 +154,8 @@ impl Cluster {
                 Some((id, volume)) if !is_seeded => (id.clone(), volume.clone()),
                 outdated => {
                     // An update that was rolled back made this copy, and the old replica has run since.
-                    if let Some((id, volume)) = outdated {
-                        let owner =
-                            volume.owner.clone().map(|owner| VolumeOwner { path: String::new(), ..owner });
-                        self.volumes.insert(id.clone(), Volume { owner, ..volume.clone() });
+                    if let Some((id, _)) = outdated {
+                        self.mark_as_outdated(id);
                     }
                     (
                         self.unused_volume_id(&alloc.workload, &wanted.path)?,
@@ -212,6 +210,13 @@ impl Cluster {
             if let Some(owner) = volume.and_then(|volume| volume.owner.as_mut()) {
                 owner.used_at = used_at;
             }
+        }
+    }
+
+    /// Keeps a volume, but gives it to no replica again.
+    pub(crate) fn mark_as_outdated(&mut self, id: &VolumeId) {
+        if let Some(owner) = self.volumes.get_mut(id).and_then(|volume| volume.owner.as_mut()) {
+            owner.path.clear();
         }
     }
 

@@ -18,6 +18,7 @@ use crate::alloc::Alloc;
 use crate::backup::BackupStore;
 use crate::certificate::Certificates;
 use crate::cloud::Provider;
+use crate::data_origin::FormerData;
 use crate::deletion::Deletion;
 use crate::deploy::Deploy;
 use crate::event::Event;
@@ -82,6 +83,8 @@ pub struct Cluster {
     pub former_addresses: Vector<(Workload, Ipv4Addr)>,
     pub volumes: OrdMap<VolumeId, Volume>,
     pub deletions: OrdMap<VolumeId, Deletion>,
+    /// The oldest first.
+    pub(crate) former_data: Vector<FormerData>,
     /// Active transfers of volumes, and the latest ended ones.
     pub transfers: OrdMap<TransferId, Transfer>,
     pub leftovers: OrdSet<Leftover>,
@@ -186,6 +189,7 @@ impl Default for Cluster {
             storage: OrdMap::new(),
             written_paths: Vector::new(),
             deletions: OrdMap::new(),
+            former_data: Vector::new(),
             images: OrdMap::new(),
             certificates: Arc::default(),
             settings: ClusterSettings::default(),

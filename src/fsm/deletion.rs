@@ -8,13 +8,14 @@
 use std::sync::Arc;
 
 use mill_model::limits::{REPLACED_KEPT_FOR, VOLUMES_MAX};
-use mill_model::{NodeId, ProjectName, SecretId, Timestamp, VolumeId};
+use mill_model::volume::ReplicaPath;
+use mill_model::{AllocId, DeployId, NodeId, ProjectName, SecretId, Timestamp, VolumeId};
 
-use crate::Cluster;
 use crate::anonymous::VolumeOwner;
-use crate::level::DELETIONS;
+use crate::level::{DATA_ORIGINS, DELETIONS};
 use crate::secret::Secret;
 use crate::volume::Volume;
+use crate::{Cluster, Deploy, Rejected, StopReason};
 
 /// The latest deletion of a volume.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,6 +25,8 @@ pub struct Deletion {
     pub at: Timestamp,
     /// `None` for a named volume.
     pub owner: Option<VolumeOwner>,
+    /// The project's first deploy after it. Deletions with the same value belong together.
+    pub next_deploy: Option<DeployId>,
 }
 
 impl Deletion {
@@ -47,6 +50,26 @@ impl Cluster {
         !self.purged_secrets(project).is_empty()
     }
 
+    /// Lists the volumes that a project has lost with its latest deletion: those with no deploy between them.
+    pub fn last_deletions<'a>(
+        &'a self,
+        project: &'a ProjectName,
+    ) -> impl Iterator<Item = (&'a VolumeId, &'a Deletion)> {
+        let own = || self.deletions.iter().filter(move |(id, _)| id.project == *project);
+        let last = own().map(|(_, it)| it).max_by_key(|it| (it.next_deploy.is_none(), it.next_deploy));
+        own().filter(move |(_, it)| last.is_some_and(|last| last.next_deploy == it.next_deploy))
+    }
+
+    /// Separates a project's deletions so far from later ones.
+    pub(crate) fn close_deletions(&mut self, deploy: &Deploy) {
+        for (id, deletion) in &self.deletions.clone() {
+            if self.level >= DATA_ORIGINS && id.project == deploy.project && deletion.next_deploy.is_none() {
+                self.deletions
+                    .insert(id.clone(), Deletion { next_deploy: Some(deploy.id), ..deletion.clone() });
+            }
+        }
+    }
+
     pub(crate) fn has_deletions(&self, project: &ProjectName) -> bool {
         self.deletions.keys().any(|id| id.project == *project)
     }
@@ -55,8 +78,10 @@ impl Cluster {
         if volume.is_deleted || !self.is_recoverable(id) {
             return;
         }
-        self.deletions
-            .insert(id.clone(), Deletion { node: volume.node, at: self.time, owner: volume.owner.clone() });
+        let deletion =
+            Deletion { node: volume.node, at: self.time, owner: volume.owner.clone(), next_deploy: None };
+        self.deletions.insert(id.clone(), deletion);
+        self.record_former_data(id, volume, self.time);
         if self.deletions.len() > VOLUMES_MAX
             && let Some((at, oldest)) = self.deletions.iter().map(|(id, it)| (it.at, id.clone())).min()
         {
@@ -90,13 +115,36 @@ impl Cluster {
         self.note_change_to_save();
     }
 
-    /// Returns the use that a deleted anonymous volume had, unless another volume has taken it.
-    pub(crate) fn former_owner(&self, id: &VolumeId) -> Option<VolumeOwner> {
-        let owner = self.deletions.get(id)?.owner.as_ref()?;
-        let is_taken = self.anonymous_volumes(&id.project).any(|(.., other)| {
+    /// Returns the use that a returning anonymous volume had. A volume that has taken its place is outdated, and its replica stops.
+    pub(crate) fn reclaim_place(
+        &mut self,
+        id: &VolumeId,
+        saved: Option<&ReplicaPath>,
+    ) -> Result<Option<VolumeOwner>, Rejected> {
+        let saved = saved.cloned().map(|ReplicaPath { service, slot, path }| VolumeOwner {
+            service,
+            slot,
+            path,
+            used_at: self.time,
+        });
+        let Some(mut owner) = self.deletions.get(id).and_then(|it| it.owner.clone()).or(saved) else {
+            return Ok(None);
+        };
+        let successor = self.anonymous_volumes(&id.project).find(|(.., other)| {
             other.service == owner.service && other.slot == owner.slot && other.path == owner.path
         });
-        (!is_taken).then(|| owner.clone())
+        if let Some((successor, _, other)) = successor {
+            if self.level < DATA_ORIGINS {
+                return Ok(None);
+            }
+            owner.used_at = owner.used_at.max(other.used_at);
+            let successor = successor.clone();
+            let users: Vec<AllocId> =
+                self.volume_users(&successor).map(|(user, _)| user.id.clone()).collect();
+            self.stop_allocs(&users, StopReason::Replaced)?;
+            self.mark_as_outdated(&successor);
+        }
+        Ok(Some(owner))
     }
 
     fn purged_secrets(&self, project: &ProjectName) -> Vec<(SecretId, Secret)> {

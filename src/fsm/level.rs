@@ -60,6 +60,7 @@ use crate::{DataCommand, NewDeploy};
 /// 27. Deploys with run actions, also for tasks. Optional dependencies, and restarts with a dependency. One-off containers.
 ///     Variables in origins. Domains that outlast a project's volumes.
 /// 28. Volumes that become shared while they are used. Histories that keep their releases. The order of slots.
+///     Origins of data.
 pub const LEVEL: u32 = 28;
 
 /// The first at which a node may say what it is known by in the mesh.
@@ -282,6 +283,9 @@ pub const KEPT_RELEASES: u32 = 28;
 /// The first level at which the slots that one deploy frees count as used at the same time.
 pub const SLOT_ORDER: u32 = 28;
 
+/// The first level at which data keeps its identity through reverts and restores, and a copy names its source.
+pub const DATA_ORIGINS: u32 = 28;
+
 /// Levels before this one have no cluster any more: what they know isn't told apart from it.
 const OLDEST: u32 = 2;
 
@@ -367,6 +371,7 @@ fn issuer_level(issuer: &Issuer) -> u32 {
 
 fn origin_level(origin: &ProjectOrigin) -> u32 {
     highest([
+        (DATA_ORIGINS, origin.clean_task.is_some()),
         (RUN_ACTIONS, origin.env_file.is_some()),
         (CHOICES, origin.choices.is_some()),
         (GRANTS, !origin.reserved_hosts.is_empty()),
@@ -406,6 +411,7 @@ impl DataCommand {
             Self::AssignVolume(..) => ADOPTIONS,
             Self::ReportPresence(_) => PRESENCE,
             Self::Standby(..) => STANDBYS,
+            Self::BeginTransfer(new) if !new.origins.is_empty() => DATA_ORIGINS,
             Self::BeginTransfer(new) if new.clean_task.is_some() => CLEAN_TASKS,
             Self::BeginTransfer(new) if new.is_failover() => STANDBYS,
             Self::BeginTransfer(new) if new.from().is_none() && new.volumes.len() > 1 => BACKUP_SETS,

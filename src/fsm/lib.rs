@@ -17,6 +17,7 @@ pub mod backup;
 pub mod cloud;
 pub mod cluster;
 pub mod command;
+pub mod data_origin;
 pub mod deletion;
 pub mod deploy;
 mod directory;

@@ -259,6 +259,8 @@ pub enum DataRefusal {
     /// It was decided from a state that is past.
     #[error("the volume or its transfer has changed meanwhile")]
     Overtaken,
+    #[error("the volume `{0}` is a copy from another environment, and isn't cleaned yet")]
+    Uncleaned(VolumeId),
     #[error("the cluster has no store for backups")]
     NoStore,
     #[error("the cluster has no provider for cloud volumes")]

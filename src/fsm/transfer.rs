@@ -17,6 +17,7 @@ use mill_model::{AllocId, Bytes, NodeId, ProjectName, Timestamp, TransferId, Vol
 
 use crate::alloc::Alloc;
 use crate::cluster::Cluster;
+use crate::data_origin::DataOrigin;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Transfer {
@@ -34,6 +35,8 @@ pub struct Transfer {
     pub standby: Option<Timestamp>,
     /// The task that must run before the copies are served.
     pub clean_task: Option<WorkloadName>,
+    /// The origins of the copies. A volume without one keeps its own.
+    pub origins: BTreeMap<VolumeName, DataOrigin>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -148,6 +151,11 @@ impl Transfer {
 
     pub fn has(&self, volume: &VolumeId) -> bool {
         self.project == volume.project && self.volumes.contains_key(&volume.name)
+    }
+
+    /// The tasks that must run before its copies are served.
+    pub fn clean_tasks(&self) -> impl Iterator<Item = &WorkloadName> {
+        self.clean_task.iter().chain(self.origins.values().filter_map(|origin| origin.clean_task.as_ref()))
     }
 
     pub const fn makes_copies(&self) -> bool {

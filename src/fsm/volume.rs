@@ -57,6 +57,10 @@ pub struct Volume {
     pub fingerprint: Option<Fingerprint>,
     /// The task that must run before the data is served, because it is a copy from another environment.
     pub clean_task: Option<WorkloadName>,
+    /// The project of whose data it is a copy, until that is cleaned or deployed.
+    pub copied_from: Option<ProjectName>,
+    /// The creation of the earlier volume whose data a revert or a restore has brought back.
+    pub data_created_at: Option<Timestamp>,
 }
 
 impl Volume {

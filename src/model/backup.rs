@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::names::VolumeName;
+use crate::volume::ReplicaPath;
 use crate::{Bytes, Digest, Timestamp, VolumeId, Workload};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,12 +39,15 @@ pub enum Subject {
 pub struct SavedVolume {
     pub id: VolumeId,
     pub size: Option<Bytes>,
-    /// Distinguishes volumes that had the same name. `None` in snapshots of version 0.1.
+    /// The creation of the volume in which the data began. It distinguishes volumes that had the same name. `None` in snapshots of version 0.1.
     pub created_at: Option<Timestamp>,
     /// The project's other volumes that were saved at the same instant. Their snapshots and this one form a *set*.
     pub with: BTreeSet<VolumeName>,
     /// True if it was saved only because another volume of the set was due.
     pub is_companion: bool,
+    /// `None` for a named volume, and in snapshots before version 0.4.
+    #[serde(default)]
+    pub replica: Option<ReplicaPath>,
 }
 
 impl Snapshot {

@@ -42,6 +42,9 @@ pub struct ProjectOrigin {
     /// The production project, if this is another environment or a preview of it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub application: Option<ProjectName>,
+    /// The task that cleans data which is copied into this environment.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub clean_task: Option<WorkloadName>,
     /// The files outside of the project that deploys have stored as secrets through symbolic links. Absent if an earlier version
     /// has deployed it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -114,6 +117,9 @@ pub struct DeployedProject {
     pub volumes_elsewhere: BTreeSet<VolumeName>,
     /// Its anonymous volumes, each with its service.
     pub anonymous_volumes: BTreeMap<VolumeName, WorkloadName>,
+    /// The volumes that it has last lost together, with the times of their deletions. Their nodes may still have the data.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub deleted_volumes: BTreeMap<VolumeName, Timestamp>,
     /// The names of its secrets.
     pub secrets: BTreeSet<SecretName>,
     /// The network modes of its services and tasks, also after it was undeployed.
@@ -207,6 +213,7 @@ impl DeployedProject {
                 has_one_node: self.has_one_node,
                 taken_ports: self.taken_ports.clone(),
                 built: self.built.clone(),
+                deleted_volumes: self.deleted_volumes.clone(),
                 written_paths: self.written_paths.clone(),
                 ..Self::default()
             }

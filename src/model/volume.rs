@@ -68,6 +68,15 @@ pub fn is_local_copy(name: &VolumeName) -> bool {
     has_checksum && (start.starts_with("local-") || start.starts_with("file-"))
 }
 
+/// Returns true if one name is that of a directory on a node, such as `dir-data`, and the other that of a client's copy of it.
+pub fn is_same_directory(one: &VolumeName, other: &VolumeName) -> bool {
+    let copies = |copy: &VolumeName, directory: &VolumeName| {
+        let stem = copy.as_str().rsplit_once('-').and_then(|(start, _)| start.strip_prefix("local-"));
+        is_local_copy(copy) && stem.is_some() && stem == directory.as_str().strip_prefix("dir-")
+    };
+    copies(one, other) || copies(other, one)
+}
+
 /// Returns the server of `HOST:/EXPORT`. An IPv6 address keeps its brackets.
 pub fn file_server(export: &str) -> &str {
     export.split_once(":/").map_or(export, |(server, _)| server)

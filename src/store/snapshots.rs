@@ -5,6 +5,7 @@
 //! | subject | path | further fields |
 //! |---|---|---|
 //! | volume | `/PROJECT/VOLUME` | the tags `size=BYTES`, `created=MILLISECONDS`, `with=VOLUME` and `companion` |
+//! | anonymous volume | the same | also the tags `service=NAME` and `slot=NUMBER`, and its path in the container as the description |
 //! | cluster state | `/cluster.state` | the digests of its images as the description, one per line |
 //! | image | `/cluster.images/PROJECT/NAME` | its digest as the description |
 //!
@@ -15,6 +16,7 @@ use std::path::PathBuf;
 
 use mill_drivers::store::StoreError;
 use mill_model::backup::{SavedVolume, Snapshot, Subject};
+use mill_model::volume::ReplicaPath;
 use mill_model::{Bytes, Timestamp, Workload};
 use pariter::IteratorExt as _;
 use rustic_core::jiff::tz::TimeZone;
@@ -30,6 +32,8 @@ const SIZE_TAG: &str = "size=";
 const CREATED_TAG: &str = "created=";
 const WITH_TAG: &str = "with=";
 const COMPANION_TAG: &str = "companion";
+const SERVICE_TAG: &str = "service=";
+const SLOT_TAG: &str = "slot=";
 const STATE_PATH: &str = "/cluster.state";
 const IMAGES_PATH: &str = "/cluster.images/";
 
@@ -98,6 +102,10 @@ pub(crate) fn draft(series: &str, at: Timestamp, subject: &Subject) -> SnapshotF
             tags.extend(volume.created_at.map(|at| format!("{CREATED_TAG}{}", at.0)));
             tags.extend(volume.with.iter().map(|name| format!("{WITH_TAG}{name}")));
             tags.extend(volume.is_companion.then(|| COMPANION_TAG.to_owned()));
+            if let Some(ReplicaPath { service, slot, path }) = &volume.replica {
+                tags.extend([format!("{SERVICE_TAG}{service}"), format!("{SLOT_TAG}{slot}")]);
+                file.description = Some(path.clone());
+            }
         }
     }
     tags.into_iter().for_each(|tag| file.tags.add(tag));
@@ -110,6 +118,13 @@ pub(crate) fn describe(file: &SnapshotFile) -> Option<Snapshot> {
     let description = file.description.as_deref().unwrap_or_default();
     let values = |name| file.tags.iter().filter_map(move |tag| tag.strip_prefix::<&str>(name));
     let number = |name| values(name).find_map(|value| value.parse().ok());
+    let replica = || {
+        Some(ReplicaPath {
+            service: values(SERVICE_TAG).next()?.parse().ok()?,
+            slot: values(SLOT_TAG).next()?.parse().ok()?,
+            path: file.description.clone()?,
+        })
+    };
     let subject = if path == STATE_PATH {
         Subject::State { images: description.lines().filter_map(|line| line.parse().ok()).collect() }
     } else if let Some(repository) = path.strip_prefix(IMAGES_PATH) {
@@ -123,6 +138,7 @@ pub(crate) fn describe(file: &SnapshotFile) -> Option<Snapshot> {
             created_at: number(CREATED_TAG).map(Timestamp),
             with: values(WITH_TAG).filter_map(|name| name.parse().ok()).collect(),
             is_companion: file.tags.contains(COMPANION_TAG),
+            replica: replica(),
         })
     };
     Some(Snapshot {

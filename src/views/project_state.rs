@@ -56,6 +56,7 @@ pub fn of(cluster: &Cluster, project: &ProjectName, here: &NodeName) -> Deployed
             .anonymous_volumes(project)
             .map(|(id, _, owner)| (id.name.clone(), owner.service.clone()))
             .collect(),
+        deleted_volumes: cluster.last_deletions(project).map(|(id, it)| (id.name.clone(), it.at)).collect(),
         secrets: secrets.map(|(id, _)| id.name.clone()).collect(),
         network_modes: workloads()
             .map(|(name, container, _)| (name.clone(), container.options.network.mode))

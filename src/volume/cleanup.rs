@@ -3,6 +3,7 @@
 
 use std::collections::VecDeque;
 
+use mill_fsm::level::DATA_ORIGINS;
 use mill_fsm::transfer::{Leftover, LeftoverKind, Transfer, TransferState};
 use mill_fsm::{Command, DataCommand};
 use mill_model::{Timestamp, TransferId, VolumeId};
@@ -135,8 +136,10 @@ fn leftover_operations(context: &Context<'_>, leftover: &Leftover) -> Vec<Storag
         return vec![discard];
     };
     let successor = volume.copied_at.unwrap_or_default();
-    // Volumes that were restored together get one time, by which a revert finds them all.
-    let shared_time = transfer_of(successor).filter(|it| it.volumes.len() > 1).and_then(Transfer::ended_at);
+    // By the transfer's time a revert finds the data's origin, and the volumes that were restored with it.
+    let shared_time = transfer_of(successor)
+        .filter(|it| it.volumes.len() > 1 || context.cluster.level >= DATA_ORIGINS)
+        .and_then(Transfer::ended_at);
     // The clock of the node that began the transfer may be ahead.
     let at = shared_time.unwrap_or(context.now).max(successor);
     // A directory's old files become a copy only when the new ones are installed.

@@ -32,6 +32,8 @@ fn volume(created_at: u64) -> Volume {
         is_stamped: true,
         copied_at: None,
         clean_task: None,
+        copied_from: None,
+        data_created_at: None,
         backups: BackupStatus::default(),
         disk: None,
         owner: None,

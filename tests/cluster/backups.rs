@@ -143,7 +143,7 @@ async fn volumes_of_a_service_are_saved_with_the_state_and_expired_restored_and_
     ended(&api, &api.call(BEGIN, &id(), &request).await.unwrap()).await;
     have("third").await;
     let to = api.call(REPLACED, &id(), &()).await.unwrap()[0].id;
-    ended(&api, &api.call(REVERT, &id(), &RevertRequest { to }).await.unwrap()).await;
+    ended(&api, &api.call(REVERT, &id(), &RevertRequest { to, with: [].into() }).await.unwrap()).await;
     have("unsaved").await;
 }
 

@@ -8,8 +8,9 @@ use mill_cli::Exit;
 use mill_drivers::containers::Script;
 use mill_model::RoleName;
 
-use super::backups::set_store;
+use super::backups::{back_up, set_store};
 use super::client::{Client, only_node, run_test};
+use super::machine::TestNode;
 use super::secs;
 
 const COMPOSE: &str = "x-mill: {environments: {staging: {domain: staging.test, clean-task: scrub}, raw: {}}}
@@ -92,5 +93,83 @@ fn copy_and_deploy_exclude_each_other() {
         assert!(format!("{:?}", begin("notes-raw/data").await).contains("before it is cleaned"));
         begin("notes-staging/data").await.unwrap();
         assert!(root.expect("up --env staging", Exit::Refused).await.contains("still being copied"));
+    });
+}
+
+/// Deploys production with a backup, and returns that backup's id.
+async fn back_up_production(node: &TestNode, root: &Client) -> String {
+    root.write("compose.yaml", COMPOSE);
+    root.expect("up", Exit::Ok).await;
+    fs::write(node.fakes.containers.started().pop().unwrap().mounts[0].source.join("rows"), "customers")
+        .unwrap();
+    back_up(&node.api(), &"notes/data".parse().unwrap()).await.last.unwrap()
+}
+
+#[test]
+fn restore_of_productions_backup_waits_for_the_task_too() {
+    for is_deployed in [false, true] {
+        run_test(async || {
+            let node = only_node().await;
+            let store = tempfile::tempdir().unwrap();
+            set_store(&node.api(), &store).await;
+            let root = Client::on_node(&node);
+            let restore = format!(
+                "volume restore notes-staging/data --yes --from {}",
+                back_up_production(&node, &root).await
+            );
+            let scrub = |code| {
+                node.fakes
+                    .containers
+                    .script("scrub", Script { ends: Some((secs(1), code)), ..Script::default() });
+            };
+            if is_deployed {
+                scrub(0);
+                root.expect("up --env staging", Exit::Ok).await;
+                assert!(root.expect(&restore, Exit::Refused).await.contains("before it is cleaned"));
+                root.expect("down --env staging", Exit::Ok).await;
+            }
+
+            root.expect(&restore, Exit::Ok).await;
+            scrub(1);
+            assert_ne!(root.run("up --env staging").await.exit, Exit::Ok);
+            root.write("compose.yaml", &COMPOSE.replace(", clean-task: scrub", ""));
+            for undo in
+                [&[][..], &["down --env staging --volumes --yes", "volume revert notes-staging/data --yes"]]
+            {
+                for line in undo {
+                    root.expect(line, Exit::Ok).await;
+                }
+                assert!(root.expect("up --env staging --yes", Exit::Refused).await.contains("isn't cleaned"));
+            }
+        });
+    }
+}
+
+#[test]
+fn only_a_deployer_of_the_source_can_use_a_copy_until_it_is_cleaned() {
+    run_test(async || {
+        let node = only_node().await;
+        let store = tempfile::tempdir().unwrap();
+        set_store(&node.api(), &store).await;
+        let root = Client::on_node(&node);
+        back_up_production(&node, &root).await;
+        let token = serde_json::json!({"role": "deployer", "project_patterns": ["notes-st*"]});
+        let ci = Client::remote(&node, &serde_json::from_value(token).unwrap()).await;
+        ci.write("compose.yaml", COMPOSE);
+
+        node.fakes.containers.script("scrub", Script { ends: Some((secs(1), 1)), ..Script::default() });
+        assert_ne!(root.run(COPY).await.exit, Exit::Ok);
+        for line in [
+            "up --env staging",
+            "compose --env staging run -d --no-deps web",
+            "volume backup notes-staging/data",
+        ] {
+            let output = ci.run(line).await;
+            assert!(output.exit != Exit::Ok && output.text.contains("isn't cleaned"), "{line}: {output:?}");
+        }
+
+        node.fakes.containers.script("scrub", Script { ends: Some((secs(1), 0)), ..Script::default() });
+        root.expect("up --env staging", Exit::Ok).await;
+        ci.expect("compose --env staging run -d --no-deps web", Exit::Ok).await;
     });
 }

@@ -54,6 +54,7 @@ mod transfers;
 mod trials;
 mod user_workflows;
 mod volumes;
+mod whole_project;
 mod withdrawal;
 
 use std::time::Duration;

@@ -203,7 +203,9 @@ async fn deleted_volume_returns_from_its_own_data_or_from_its_standby_copy() {
     let places: Vec<_> = kept.iter().map(|data| (index(data.node.as_ref().unwrap()), data.standby)).collect();
     assert_eq!(places, [(standby, true), (home, false)]);
 
-    let revert = async |index: usize| api.call(REVERT, &id(), &RevertRequest { to: kept[index].id }).await;
+    let revert = async |index: usize| {
+        api.call(REVERT, &id(), &RevertRequest { to: kept[index].id, with: [].into() }).await
+    };
     assert_eq!(ended(&api, &revert(0).await.unwrap()).await.state, TransferState::Done);
     assert_eq!(fs::read_to_string(rows(&town, standby)).unwrap(), "synced");
     assert!(hint(revert(1).await).contains(&format!("mill volume move shop/data node-{}", home + 1)));

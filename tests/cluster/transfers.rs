@@ -220,7 +220,8 @@ async fn import_refuses_an_empty_source_and_can_be_reverted_for_a_day() {
     tokio::time::pause();
     let kept = api.call(REPLACED, &id(), &()).await.unwrap();
     assert_eq!(kept.len(), 2);
-    ended(&api, &api.call(REVERT, &id(), &RevertRequest { to: kept[0].id }).await.unwrap()).await;
+    ended(&api, &api.call(REVERT, &id(), &RevertRequest { to: kept[0].id, with: [].into() }).await.unwrap())
+        .await;
     has_rows(&town, home, "old").await;
 
     // A daemon removes expired data when it starts.

@@ -27,6 +27,7 @@ use tokio::time::timeout;
 
 use super::backup_schedule;
 use super::transfers::refused;
+use crate::caller::Caller;
 use crate::refusal::not_proposed;
 use crate::router::{Answer, Call, Router};
 use crate::server::Server;
@@ -42,7 +43,7 @@ pub(crate) fn serve(router: &mut Router) {
 }
 
 async fn list(call: Call) -> Answer<Vec<StoredBackup>> {
-    let all = visible(&call).await?;
+    let all = visible(&call.server, &call.caller).await?;
     let cluster = call.server.cluster();
     let latest: BTreeSet<&str> = History::new(&cluster, &all).all_latest().map(|it| it.id.as_str()).collect();
     let describe = |it: &Snapshot| StoredBackup {
@@ -65,7 +66,7 @@ pub(super) async fn choose(
     named: Option<&str>,
     together: bool,
 ) -> Answer<Vec<Snapshot>> {
-    let all = visible(call).await?;
+    let all = visible(&call.server, &call.caller).await?;
     let cluster = call.server.cluster();
     let history = History::new(&cluster, &all);
     let found = named.map_or_else(|| history.latest(id), |named| find(&all, named));
@@ -95,14 +96,14 @@ pub(super) async fn may_exist(call: &Call, project: &ProjectName) -> bool {
     if call.server.cluster().backup_store.is_none() {
         return false;
     }
-    match visible(call).await {
+    match visible(&call.server, &call.caller).await {
         Ok(all) => all.iter().filter_map(Snapshot::volume).any(|volume| volume.id.project == *project),
         Err(_) => true,
     }
 }
 
 /// The snapshots of volumes and of the state that the caller may see.
-async fn visible(Call { server, caller, .. }: &Call) -> Answer<Vec<Snapshot>> {
+pub(crate) async fn visible(server: &Server, caller: &Caller) -> Answer<Vec<Snapshot>> {
     let listing = timeout(server.timings.store_question_deadline, list_store(server)).await;
     let mut all = listing.map_err(|_| {
         ApiError::new(Code::Deadline, format!("{} is still reading the list of backups", server.node_name()))

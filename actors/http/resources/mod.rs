@@ -3,11 +3,12 @@
 mod actors;
 mod adoption;
 mod backup_schedule;
-mod backups;
+pub(crate) mod backups;
 mod builders;
 mod certs;
 
 mod daemon;
+pub(crate) mod data_origins;
 mod deploys;
 mod dns;
 mod failover;
@@ -30,7 +31,7 @@ mod rebalance;
 mod recovery;
 mod refused_calls;
 mod registries;
-mod replaced_data;
+pub(crate) mod replaced_data;
 mod routes;
 mod seal;
 mod secrets;

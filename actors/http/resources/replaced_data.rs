@@ -20,6 +20,7 @@ use mill_model::{Bytes, NodeId, VolumeId};
 use mill_volume::new_copy;
 use tokio::time::timeout;
 
+use super::data_origins;
 use crate::caller::Caller;
 use crate::lookup;
 use crate::refusal::rejected_write;
@@ -38,7 +39,7 @@ pub(crate) fn serve(router: &mut Router) {
 }
 
 /// Lists the data of all projects on the nodes that answer.
-pub(super) async fn all(server: &Server, caller: &Caller) -> Answer<Vec<ReplacedData>> {
+pub(crate) async fn all(server: &Server, caller: &Caller) -> Answer<Vec<ReplacedData>> {
     let mut all: Vec<ReplacedData> =
         unexpired(server).await?.iter().map(|copy| describe(server, copy)).collect();
     let ask = async |node| {
@@ -93,13 +94,10 @@ async fn delete(call: Call, id: VolumeId) -> Answer<Vec<ReplacedData>> {
 
 async fn revert(call: Call, id: VolumeId, request: RevertRequest) -> Answer<Transfer> {
     let Call { server, caller, .. } = &call;
-    let unknown = || {
-        ApiError::new(Code::NotFound, format!("`{id}` has no replaced data with the id {}", request.to))
-            .hint(format!("`mill volume replaced {id}` lists the ids"))
-    };
     let here = own_node(server)?;
     let found = locate(&call, &id).await?;
-    let (node, _) = found.into_iter().rfind(|(_, data)| data.id == request.to).ok_or_else(unknown)?;
+    let (node, _) =
+        found.into_iter().rfind(|(_, data)| data.id == request.to).ok_or_else(|| unknown(&id, request.to))?;
     if node != here {
         let api = server.api_for(node, caller.passed_on())?;
         let begun = api.call(REVERT, &id, &request).await.map_err(|error| server.refusal_of(node, error))?;
@@ -107,18 +105,23 @@ async fn revert(call: Call, id: VolumeId, request: RevertRequest) -> Answer<Tran
         return Ok(begun);
     }
 
-    require_volume_here(server, &id, here)?;
-    let source = copies(server, &id).await?.into_iter().find(|copy| copy.replaced_at.0 == request.to);
-    let source = source.ok_or_else(unknown)?;
+    let source = copy_here(server, &id, request.to).await?;
+    let mut sources = with_companions(server, &server.cluster(), source.clone()).await?;
+    for (name, to) in &request.with {
+        if sources.iter().all(|it| it.volume.name != *name) {
+            sources.push(copy_here(server, &VolumeId::new(&id.project, name), *to).await?);
+        }
+    }
     // The secrets come first, so that an interruption can't leave the data without them.
     if source.reclaimable.is_some() && server.cluster().has_purged_secrets(&id.project) {
         let restore = DataCommand::RestoreSecrets(id.project.clone());
         server.propose(&caller.for_part("/secrets").doing("secrets"), restore.into()).await?;
     }
     let cluster = server.cluster();
-    let sources = with_companions(server, &cluster, source).await?;
     let group = (id.project.clone(), sources.iter().map(|it| (it.volume.name.clone(), it.size)).collect());
-    let transfer = new_transfer(cluster.next_transfer(server.now()), group, here, TransferKind::Import);
+    let mut transfer = new_transfer(cluster.next_transfer(server.now()), group, here, TransferKind::Import);
+    data_origins::add_to_revert(&cluster, &mut transfer, &sources);
+    data_origins::check_copy(&cluster, &transfer)?;
     let begin = DataCommand::BeginTransfer(transfer.clone()).into();
     let (cluster, _) =
         server.write(caller, begin, |cluster, _| cluster.transfers.contains_key(&transfer.id)).await?;
@@ -135,8 +138,19 @@ async fn revert(call: Call, id: VolumeId, request: RevertRequest) -> Answer<Tran
     Ok(mill_views::transfers::transfer(&server.view(&cluster), &transfer))
 }
 
-/// Adds the copies of the volumes that were restored together with this one. Deleted volumes return one by one, although a purge
-/// gives them the same time: otherwise the revert of the second would undo that of the first.
+/// Returns one of this node's copies, if its volume can be reverted to it.
+async fn copy_here(server: &Server, id: &VolumeId, to: u64) -> Answer<ReplacedCopy> {
+    require_volume_here(server, id, own_node(server)?)?;
+    copies(server, id).await?.into_iter().find(|copy| copy.replaced_at.0 == to).ok_or_else(|| unknown(id, to))
+}
+
+fn unknown(id: &VolumeId, to: u64) -> ApiError {
+    ApiError::new(Code::NotFound, format!("`{id}` has no replaced data with the id {to}"))
+        .hint(format!("`mill volume replaced {id}` lists the ids"))
+}
+
+/// Adds the copies of the volumes that were restored together with this one. Deleted volumes return together only on request:
+/// a script that reverts each of them would undo the first revert with the second.
 async fn with_companions(
     server: &Server,
     cluster: &Cluster,

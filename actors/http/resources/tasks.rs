@@ -16,6 +16,7 @@ use mill_model::{
     WorkloadName,
 };
 
+use super::data_origins;
 use super::deploys::images::{UnresolvedImage, check_registries, pin_task};
 use super::deploys::submit::{facts, prepare_run};
 use super::deploys::{grants, privileges, pushed_images};
@@ -83,6 +84,7 @@ pub(super) async fn submit(
     input: Option<bool>,
 ) -> Answer<Task> {
     let cluster = server.cluster();
+    data_origins::check_access(&cluster, caller, &project)?;
     // Scripts often have a pipe as their input without using it, so this isn't refused during an upgrade.
     let stdin = input.is_some() && cluster.level >= level::TASK_INPUT;
     spec.container.options.stdin = stdin;

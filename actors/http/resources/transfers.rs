@@ -12,7 +12,7 @@ use mill_model::{Bytes, NodeId, Role, VolumeId};
 use mill_views::standbys::failover_hint;
 use tokio::time::timeout;
 
-use super::backups;
+use super::{backups, data_origins};
 use crate::lookup;
 use crate::refusal::rejected_write;
 use crate::router::{Answer, Call, Router};
@@ -75,6 +75,9 @@ pub(crate) fn refused(refusal: &DataRefusal) -> ApiError {
                 "mount its disk first. If the data is lost, use `mill volume failover {id}` or `mill volume restore {id}`"
             ),
         ),
+        DataRefusal::Uncleaned(_) => {
+            (Code::Conflict, "deploy the environment, which runs its `clean-task`".to_owned())
+        }
         DataRefusal::NoStore => {
             (Code::Conflict, "as an admin, run `mill backup store set LOCATION`".to_owned())
         }
@@ -137,6 +140,10 @@ async fn begin(call: Call, id: VolumeId, request: TransferRequest) -> Answer<Tra
     let mut transfer =
         new_transfer(cluster.next_transfer(server.now()), (id.project.clone(), volumes), to, kind);
     transfer.clean_task = request.clean_task;
+    if request.kind == TransferKind::Restore {
+        data_origins::add_to_restore(&cluster, &mut transfer, &id, &set);
+    }
+    data_origins::check_copy(&cluster, &transfer)?;
     let doing = caller
         .doing(&format!("{:?} on {}", request.kind, server.view(&cluster).node_name(to)).to_lowercase());
     server
@@ -199,16 +206,6 @@ fn check_request(call: &Call, id: &VolumeId, request: &TransferRequest) -> Answe
     if request.only_new && call.server.cluster().volumes.get(id).is_some_and(|volume| !volume.is_deleted) {
         return Err(ApiError::new(Code::Conflict, format!("the volume `{id}` exists"))
             .hint("it is unchanged; `mill volume import` replaces its files"));
-    }
-    let cluster = call.server.cluster();
-    if request.clean_task.is_some()
-        && cluster.claimed_services().any(|(service, spec)| service.project == id.project && spec.is_public())
-    {
-        return Err(ApiError::new(
-            Code::Conflict,
-            format!("`{}` would serve the data before it is cleaned", id.project),
-        )
-        .hint("remove its services first, with `mill down`"));
     }
     check_cloud(call, id, request)
 }

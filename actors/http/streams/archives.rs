@@ -23,6 +23,7 @@ use tokio::time::timeout;
 
 use super::exec::{accept, close_with};
 use crate::caller::Caller;
+use crate::resources::data_origins;
 use crate::router::{Answer, Call, Router};
 use crate::server::Server;
 
@@ -40,6 +41,7 @@ async fn copy(
         super::replica::only(&server, &cluster, &name)?,
     );
     caller.may_deploy(&alloc.workload.project)?;
+    data_origins::check_access(&cluster, &caller, &alloc.workload.project)?;
     if server.is_elsewhere(&cluster, alloc) && !caller.is_passed_on {
         return server.pass_on(&caller, alloc.node, request).await;
     }

@@ -32,6 +32,7 @@ use tokio::time::{Instant, interval, sleep_until, timeout};
 
 use super::replica;
 use crate::caller::Caller;
+use crate::resources::data_origins;
 use crate::router::{Answer, Call, Router};
 use crate::server::Server;
 
@@ -51,6 +52,7 @@ async fn open(call: Call, name: String, has_tools: bool) -> Answer<Response> {
         false => replica::only(&server, &cluster, &name)?,
     };
     caller.may_deploy(&alloc.workload.project)?;
+    data_origins::check_access(&cluster, &caller, &alloc.workload.project)?;
     if server.is_elsewhere(&cluster, alloc) && !caller.is_passed_on {
         return server.pass_on(&caller, alloc.node, request).await;
     }

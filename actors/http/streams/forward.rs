@@ -16,6 +16,7 @@ use tokio::time::timeout;
 
 use super::exec::{accept, relay};
 use super::replica;
+use crate::resources::data_origins;
 use crate::router::{Answer, Call, Router};
 
 pub(crate) fn serve(router: &mut Router) {
@@ -30,6 +31,7 @@ async fn open(
     let request = Request::from_parts(head, axum::body::Body::empty());
     let alloc = replica::any(&server, &cluster, &name, caller.is_passed_on)?;
     caller.may_deploy(&alloc.workload.project)?;
+    data_origins::check_access(&cluster, &caller, &alloc.workload.project)?;
     let target = target(&cluster, alloc, port)?;
     if server.is_elsewhere(&cluster, alloc) && !caller.is_passed_on {
         return server.pass_on(&caller, alloc.node, request).await;

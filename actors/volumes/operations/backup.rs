@@ -190,7 +190,8 @@ impl Backup {
         SavedVolume {
             id: id.clone(),
             size: volume.and_then(|volume| volume.size),
-            created_at: volume.map(|volume| volume.created_at),
+            created_at: volume.map(mill_fsm::volume::Volume::data_id),
+            replica: volume.and_then(|volume| volume.origin().replica),
             with: self.mounts.keys().filter(|other| *other != id).map(|other| other.name.clone()).collect(),
             is_companion: !self.wanted.contains(id),
         }

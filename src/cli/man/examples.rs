@@ -6,12 +6,15 @@ pub(super) type Example = (&'static str, &'static str);
 /// The examples of a command, `["mill", "logs"]`.
 pub(super) fn of(path: &[&str]) -> &'static [Example] {
     let path = path.get(1..).unwrap_or_default().join(" ");
-    let mut all =
-        EXAMPLES.iter().chain(super::compose_examples::EXAMPLES).chain(super::env_examples::EXAMPLES);
+    let mut all = EXAMPLES
+        .iter()
+        .chain(super::compose_examples::EXAMPLES)
+        .chain(super::env_examples::EXAMPLES)
+        .chain(super::volume_examples::EXAMPLES);
     all.find(|(command, _)| *command == path).map_or(&[], |(_, examples)| examples)
 }
 
-const EXAMPLES: [(&str, &[Example]); 142] = [
+const EXAMPLES: [(&str, &[Example]); 126] = [
     (
         "",
         &[
@@ -259,34 +262,6 @@ const EXAMPLES: [(&str, &[Example]); 142] = [
     ),
     ("token list", &[("mill token list", "List tokens and their roles.")]),
     ("token revoke", &[("mill token revoke ci", "Revoke the token immediately.")]),
-    ("volume", &[("mill volume list", "List persistent volumes and their nodes.")]),
-    ("volume list", &[("mill volume list", "List persistent volumes and their nodes.")]),
-    (
-        "volume reset",
-        &[("mill volume reset shop/db-data", "Start with an empty volume after losing its node.")],
-    ),
-    (
-        "volume move",
-        &[("mill volume move shop/db-data node-2", "Move the volume and its database to node-2.")],
-    ),
-    (
-        "volume create",
-        &[("mill volume create shop/db-data", "Create a volume that the Compose file marks as external.")],
-    ),
-    (
-        "volume import",
-        &[(
-            "mill volume import shop/db-data --docker shop_db-data",
-            "Import a Docker Compose volume before the first `mill up`.",
-        )],
-    ),
-    (
-        "volume release",
-        &[(
-            "mill volume release shop/db-data",
-            "Detach the volume from a failed node without the usual delay.",
-        )],
-    ),
     (
         "ui",
         &[
@@ -339,14 +314,6 @@ const EXAMPLES: [(&str, &[Example]); 142] = [
     ("provider show", &[("mill provider show", "Show the cloud server of each node.")]),
     ("provider remove", &[("mill provider remove", "Remove the provider and its token.")]),
     ("unseal", &[("mill unseal", "Enter shares until the node is unsealed.")]),
-    ("volume confirm", &[("mill volume confirm shop/db-data", "Start the database without a leader.")]),
-    ("volume failover", &[("mill volume failover shop/db-data", "Start the database on its standby copy.")]),
-    ("volume backup", &[("mill volume backup shop/db-data", "Back up the volume now.")]),
-    ("volume backups", &[("mill volume backups shop/db-data", "List the volume's backups, oldest first.")]),
-    ("volume restore", &[("mill volume restore shop/db-data", "Restore the latest backup.")]),
-    ("volume revert", &[("mill volume revert shop/db-data", "Undo the last import or restore.")]),
-    ("volume replaced", &[("mill volume replaced shop/db-data", "List the data that you can revert to.")]),
-    ("volume cancel", &[("mill volume cancel shop/db-data", "Cancel the running move, restore or import.")]),
     (
         "backup store",
         &[("mill backup store set /mnt/backups", "Prompt for a passphrase and create a repository.")],
@@ -386,7 +353,6 @@ const EXAMPLES: [(&str, &[Example]); 142] = [
         "halt",
         &[("mill halt", "Stop all containers after stopping the daemon, on a machine without systemd.")],
     ),
-    ("volume delete", &[("mill volume delete shop/db-data", "Delete the volume and all its data.")]),
     ("registry", &[("mill registry list", "List registries with stored credentials.")]),
     (
         "registry login",

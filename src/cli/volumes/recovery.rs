@@ -11,10 +11,13 @@ use crate::ui::Ui;
 /// Says how to bring deleted volumes back, and how to free their space.
 pub(crate) fn explain_recovery(ui: &mut Ui<'_>, volumes: &[VolumeId]) -> Result<(), CliError> {
     let Some(first) = volumes.first() else { return Ok(()) };
-    let what = if volumes.len() == 1 { "it" } else { "one volume" };
+    let (revert, delete) = match volumes {
+        [_] => (format!("`mill volume revert {first}` brings it back"), "it"),
+        _ => (format!("`mill volume revert --all -p {}` brings it back", first.project), "one volume"),
+    };
     ui.say(&format!(
-        "the data is kept for a day, unless its disk is {DISK_RECLAIM_PERCENT}% full or the space is needed: `mill volume revert {first}` brings {what} back, \
-         and `mill volume replaced {first} --delete` removes it now"
+        "the data is kept for a day, unless its disk is {DISK_RECLAIM_PERCENT}% full or the space is needed: {revert}, \
+         and `mill volume replaced {first} --delete` removes {delete} now"
     ))
 }
 

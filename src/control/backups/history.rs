@@ -1,7 +1,7 @@
 //! Interprets the snapshots of a store for one cluster: which is a volume's latest, and which have expired.
 //!
 //! # Why
-//! - **A name doesn't identify a volume.** A snapshot belongs to the volume with its name and its creation time. So the schedule of
+//! - **A name doesn't identify a volume.** A snapshot belongs to the volume with its name and its data's origin. So the schedule of
 //!   an empty volume never expires the backups of the deleted one whose name it has.
 //! - **A cluster expires only its own series,** and prefers the series that it was restored from to all others. Those may be a test
 //!   restore's.
@@ -11,7 +11,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mill_fsm::Cluster;
-use mill_fsm::volume::Volume;
 use mill_model::backup::{Snapshot, Subject};
 use mill_model::text::short_id;
 use mill_model::{Digest, ImageId, ProjectName, Timestamp, VolumeId};
@@ -49,19 +48,26 @@ impl<'a> History<'a> {
         Self { cluster, all, by_volume, lineage: lineage.map(String::as_str).collect() }
     }
 
-    /// The backup that a restore takes by default. Backups of an earlier volume with this name count only if it has none itself.
+    /// The backup that a restore takes by default. Backups of earlier data with this name count only if the present data has none.
+    /// Those of later data don't count: a revert or a restore has undone that.
     pub fn latest(&self, id: &VolumeId) -> Option<&'a Snapshot> {
-        let volume = self.cluster.volumes.get(id);
-        self.of_name(id).filter(|snapshot| self.set(snapshot).is_some()).max_by_key(|snapshot| {
+        let data = self.cluster.data_id(id);
+        let has_returned = self.cluster.volumes.get(id).is_none_or(|volume| volume.data_created_at.is_some());
+        let is_undone = |snapshot: &Snapshot| {
+            let saved = snapshot.volume().and_then(|saved| saved.created_at);
+            has_returned && self.is_own(snapshot) && data.is_some() && saved > data
+        };
+        let usable = self.of_name(id).filter(|snapshot| !is_undone(snapshot) && self.set(snapshot).is_some());
+        usable.max_by_key(|snapshot| {
             let kinship = self.kinship(snapshot);
-            (kinship > 0, volume.is_some_and(|volume| belongs(snapshot, volume)), kinship)
+            (kinship > 0, data.is_some_and(|data| belongs(snapshot, data)), kinship)
         })
     }
 
     /// As [`Self::latest`], but only a backup of this very volume, from this cluster or one that it was restored from.
     pub fn latest_own(&self, id: &VolumeId) -> Option<&'a Snapshot> {
         let volume = self.cluster.volumes.get(id)?;
-        self.latest(id).filter(|snapshot| self.kinship(snapshot) > 0 && belongs(snapshot, volume))
+        self.latest(id).filter(|snapshot| self.kinship(snapshot) > 0 && belongs(snapshot, volume.data_id()))
     }
 
     /// The latest backup of each volume and of the state.
@@ -88,7 +94,7 @@ impl<'a> History<'a> {
             let Some(schedule) = schedule_of(self.cluster, id) else { continue };
             let mut kept = 0;
             for snapshot in self.of_name(id).rev() {
-                if !self.is_own(snapshot) || !belongs(snapshot, volume) || is_companion(snapshot) {
+                if !self.is_own(snapshot) || !belongs(snapshot, volume.data_id()) || is_companion(snapshot) {
                     continue;
                 }
                 if kept >= schedule.keep.max(1) {
@@ -192,9 +198,9 @@ impl<'a> History<'a> {
 }
 
 /// Snapshots without a creation time belong to the volume that existed when they were saved.
-fn belongs(snapshot: &Snapshot, volume: &Volume) -> bool {
+fn belongs(snapshot: &Snapshot, data: Timestamp) -> bool {
     let created_at = snapshot.volume().and_then(|saved| saved.created_at);
-    created_at.map_or(snapshot.at >= volume.created_at, |at| at == volume.created_at)
+    created_at.map_or(snapshot.at >= data, |at| at == data)
 }
 
 fn is_companion(snapshot: &Snapshot) -> bool {

@@ -20,8 +20,8 @@ use mill_model::text::short_id;
 use mill_model::{Timestamp, Timings, VolumeId};
 
 pub use history::History;
-use schedule::schedule_of;
 pub use schedule::{is_excluded, unprotected, unsaved_mounts};
+use schedule::{is_uncleaned, schedule_of};
 
 use crate::leader::DownNodes;
 
@@ -88,7 +88,9 @@ pub fn set_of(cluster: &Cluster, id: &VolumeId) -> BTreeSet<VolumeId> {
         |id: &VolumeId| cluster.volumes.get(id).is_some_and(|it| it.node == node && !it.is_deleted);
     let mut set: BTreeSet<VolumeId> =
         cluster.volumes_written_with(id).iter().map(|name| VolumeId::new(&id.project, name)).collect();
-    let is_excluded = |id: &VolumeId| policy(id).is_some_and(|policy| policy.schedule == NEVER);
+    let is_excluded = |id: &VolumeId| {
+        is_uncleaned(cluster, id) || policy(id).is_some_and(|policy| policy.schedule == NEVER)
+    };
     set.retain(|other| other == id || is_beside(other) && pauses(other) && !is_excluded(other));
     if policy(id).is_some() && !set.iter().filter_map(policy).any(|policy| policy.all_volumes) {
         set.retain(|other| policy(other).is_some());

@@ -24,7 +24,7 @@ pub(super) struct VolumeSchedule<'a> {
 }
 
 pub(super) fn schedule_of<'a>(cluster: &'a Cluster, id: &VolumeId) -> Option<VolumeSchedule<'a>> {
-    if cluster.is_former_directory(id) {
+    if cluster.is_former_directory(id) || is_uncleaned(cluster, id) {
         return None;
     }
     if let Some((_, own)) = cluster.backup_policy(id) {
@@ -74,6 +74,7 @@ pub fn is_excluded(cluster: &Cluster, id: &VolumeId, volume: &Volume) -> bool {
     cluster.is_rehearsal
         || !needs_backup(volume)
         || cluster.is_former_directory(id)
+        || is_uncleaned(cluster, id)
         || cluster.is_preview(&id.project)
         || cluster.backup_policy(id).is_some_and(|(_, policy)| policy.schedule == NEVER)
 }
@@ -91,6 +92,11 @@ pub fn unsaved_mounts(cluster: &Cluster) -> BTreeSet<(&ProjectName, &str)> {
         unsaved.extend(sources.filter(is_unsaved).map(|source| (&project.name, source)));
     }
     unsaved
+}
+
+/// A backup would pass a copy from another environment on to those who may not read its source.
+pub(super) fn is_uncleaned(cluster: &Cluster, id: &VolumeId) -> bool {
+    cluster.volumes.get(id).is_some_and(|volume| volume.clean_task.is_some())
 }
 
 /// No replica gets an outdated copy of an anonymous volume again.

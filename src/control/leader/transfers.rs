@@ -282,5 +282,6 @@ pub fn new_transfer(
         bytes: Bytes(0),
         standby: None,
         clean_task: None,
+        origins: [].into(),
     }
 }

@@ -114,7 +114,7 @@ impl Cluster {
         }
     }
 
-    pub(super) fn stop_allocs(&mut self, allocs: &[AllocId], reason: StopReason) -> ApplyResult {
+    pub(crate) fn stop_allocs(&mut self, allocs: &[AllocId], reason: StopReason) -> ApplyResult {
         for id in allocs {
             let Some(alloc) = self.allocs.get(id).filter(|alloc| alloc.is_wanted()) else { continue };
             let (deploy, workload) = (alloc.deploy, alloc.workload.clone());

@@ -8,7 +8,7 @@ use crate::backup::{
 };
 use crate::cluster::Cluster;
 use crate::command::{ApplyResult, CommandOutput};
-use crate::level::BACKUP_SETS;
+use crate::level::{BACKUP_SETS, DATA_ORIGINS};
 use crate::rejected::{DataRefusal, Rejected};
 
 impl Cluster {
@@ -52,6 +52,9 @@ impl Cluster {
         }
         if self.is_former_directory(id) {
             return Err(DataRefusal::FormerDirectory(id.clone()).into());
+        }
+        if self.level >= DATA_ORIGINS && self.volumes.get(id).is_some_and(|it| it.clean_task.is_some()) {
+            return Err(DataRefusal::Uncleaned(id.clone()).into());
         }
         let volume = self.volumes.get_mut(id).filter(|volume| !volume.is_deleted);
         volume.ok_or_else(|| Rejected::NoSuchVolume(id.clone()))?.backups.requested_at = Some(self.time);

@@ -78,6 +78,7 @@ impl Cluster {
         deploy.before = entry.services.clone();
         deploy.steps = self.steps_of(&deploy, &entry);
         self.learn_runnables(&deploy);
+        self.close_deletions(&deploy);
         self.projects.insert(project.clone(), entry);
         self.record(changed(&deploy));
         for step in deploy.steps.values() {
@@ -128,6 +129,9 @@ impl Cluster {
         deploy.outcome = Some(outcome);
         deploy.ended_at = Some(self.time);
         self.remember(&deploy, outcome);
+        if outcome == Outcome::Succeeded && deploy.kind.has_new_config() {
+            self.accept_copies(&deploy);
+        }
         self.record(changed(&deploy));
         let project = deploy.project.clone();
         self.deploys.insert(id, Arc::new(deploy));

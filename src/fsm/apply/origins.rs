@@ -24,6 +24,9 @@ impl Cluster {
                 origin.volumes.entry(name.clone()).or_insert_with(|| volume.clone());
             }
         }
+        if let Some(task) = &origin.clean_task {
+            self.require_cleaning(&project, task);
+        }
         self.origins.insert(project, origin);
         Ok(CommandOutput::Plain)
     }

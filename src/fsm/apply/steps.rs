@@ -250,7 +250,8 @@ impl Cluster {
                 && volume.clean_task.as_ref() == Some(task)
                 && volume.created_at <= deploy.created_at
             {
-                self.volumes.insert(id.clone(), Volume { clean_task: None, ..volume.clone() });
+                self.volumes
+                    .insert(id.clone(), Volume { clean_task: None, copied_from: None, ..volume.clone() });
             }
         }
     }

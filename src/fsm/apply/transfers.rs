@@ -1,6 +1,6 @@
 //! Begins transfers, moves them on, and makes their copies the volumes.
 
-use mill_model::{AllocId, NodeId, Timestamp, TransferId, VolumeId, limits};
+use mill_model::{AllocId, Bytes, NodeId, Timestamp, TransferId, VolumeId, limits};
 
 use crate::alloc::{Alloc, StopReason};
 use crate::cluster::Cluster;
@@ -192,30 +192,48 @@ impl Cluster {
             return Ok(TransferState::Failed { reason, at: self.time });
         }
         for (id, size) in transfer.volume_ids().zip(transfer.volumes.values()) {
-            let copied_at = Some(transfer.stamp());
-            let presence = self.recordable(Presence::Present);
-            let mut new = Volume {
-                copied_at,
-                presence,
-                owner: self.former_owner(&id),
-                clean_task: transfer.clean_task.clone(),
-                ..self.created(transfer.to, *size)?
-            };
-            if let Some(old) = self.volumes.get(&id).cloned() {
-                let kind = if transfer.is_failover() { LeftoverKind::Diverged } else { LeftoverKind::Copy };
-                self.leave_over(Leftover { volume: id.clone(), node: old.node, stamp: old.stamp(), kind });
-                new.standby = self.standby_after(&id, &new);
-                new.clean_task = new.clean_task.or(old.clean_task);
-                new.size = if old.disk.is_some() { old.size } else { new.size };
-                if let Some(source) = old.directory.as_ref().filter(|_| old.node_name != new.node_name) {
-                    self.follow_directory(&id.project, source, &old.node_name, &new.node_name);
-                }
-                (new.owner, new.directory) = (old.owner, old.directory);
-                (new.created_at, new.backups, new.disk) = (old.created_at, old.backups, old.disk);
-            }
-            self.volumes.insert(id, new);
+            self.install_copy(transfer, id, *size)?;
         }
         Ok(TransferState::Done { paused_at: Some(paused_at), at: self.time })
+    }
+
+    /// Makes a transfer's copy the data of one volume.
+    fn install_copy(
+        &mut self,
+        transfer: &Transfer,
+        id: VolumeId,
+        size: Option<Bytes>,
+    ) -> Result<(), Rejected> {
+        let origin = transfer.origins.get(&id.name);
+        let mut new = Volume {
+            copied_at: Some(transfer.stamp()),
+            presence: self.recordable(Presence::Present),
+            ..self.created(transfer.to, size)?
+        };
+        if let Some(old) = self.volumes.get(&id).cloned() {
+            let kind = if transfer.is_failover() { LeftoverKind::Diverged } else { LeftoverKind::Copy };
+            self.leave_over(Leftover { volume: id.clone(), node: old.node, stamp: old.stamp(), kind });
+            if transfer.from().is_none() {
+                self.record_former_data(&id, &old, self.time.max(transfer.stamp()));
+            }
+            new.standby = self.standby_after(&id, &new);
+            new.size = if old.disk.is_some() { old.size } else { new.size };
+            if let Some(source) = old.directory.as_ref().filter(|_| old.node_name != new.node_name) {
+                self.follow_directory(&id.project, source, &old.node_name, &new.node_name);
+            }
+            (new.owner, new.directory) = (old.owner, old.directory);
+            (new.created_at, new.backups, new.disk) = (old.created_at, old.backups, old.disk);
+            (new.data_created_at, new.copied_from, new.clean_task) =
+                (old.data_created_at, old.copied_from, old.clean_task);
+        } else {
+            new.owner = self.reclaim_place(&id, origin.and_then(|origin| origin.replica.as_ref()))?;
+        }
+        if let Some(origin) = origin {
+            new.set_origin(origin);
+        }
+        new.clean_task = transfer.clean_task.clone().or(new.clean_task);
+        self.volumes.insert(id, new);
+        Ok(())
     }
 
     /// The failure of a transfer that would part volumes which need one node. A deploy may have tied them since it began.

@@ -121,6 +121,8 @@ impl Cluster {
             is_stamped,
             copied_at: None,
             clean_task: None,
+            copied_from: None,
+            data_created_at: None,
             owner: None,
             directory: None,
             standby: None,
@@ -149,7 +151,7 @@ impl Cluster {
     }
 
     /// Marks a volume for its node to remove. If its data went with the node, the record goes at once.
-    pub(super) fn reset_volume(&mut self, id: &VolumeId) -> ApplyResult {
+    pub(crate) fn reset_volume(&mut self, id: &VolumeId) -> ApplyResult {
         let known = self.known_volume(id)?;
         self.check_no_transfer(id)?;
         if known.is_missing() {

@@ -286,6 +286,7 @@ fn transfers_data(author: &mut Author) {
             (author.cluster.next_transfer(at), [(volume.name.clone(), Some(Bytes(1 << 30)))].into());
         let transfer = Transfer {
             clean_task: "scrub".parse().ok(),
+            origins: [].into(),
             standby: None,
             id,
             project: volume.project.clone(),

@@ -7,6 +7,7 @@ mod backup;
 mod certificate;
 mod cloud;
 mod command;
+mod data_origin;
 mod deploy;
 mod event;
 mod grant;

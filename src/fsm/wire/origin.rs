@@ -59,6 +59,7 @@ pub(super) fn to_message((project, origin): (&ProjectName, &ProjectOrigin)) -> p
             .clone()
             .map(|paths| pb::LinkTargets { paths: Vec::from_iter(paths) }),
         application: origin.application.as_ref().map(ToString::to_string),
+        clean_task: origin.clean_task.as_ref().map(ToString::to_string),
     }
 }
 
@@ -73,6 +74,7 @@ pub(super) fn read(message: pb::ProjectOrigin) -> Result<(ProjectName, ProjectOr
         own_volumes: own_volumes.transpose()?,
         link_targets: message.link_targets.map(|targets| targets.paths.into_iter().collect()),
         application: message.application.map(|name| text(&name, "project name")).transpose()?,
+        clean_task: message.clean_task.map(|name| text(&name, "task name")).transpose()?,
         domains: message.domains.into_iter().map(domain).collect::<Result<_, _>>()?,
         images: images.collect::<Result<_, Malformed>>()?,
         preview: message.preview.map(preview).transpose()?,

@@ -11,7 +11,7 @@ use pb::transfer_state::Kind as State;
 
 use super::backup::{failure, saved, schedule, state_saved, store, store_pruned, store_verified};
 use super::read::{Malformed, required, text, time};
-use super::{Wire, recovery, standby, volume};
+use super::{Wire, data_origin, recovery, standby, volume};
 use crate::command::DataCommand;
 use crate::transfer::{Leftover, LeftoverKind, Transfer, TransferKind, TransferState, TransferStep};
 
@@ -169,6 +169,7 @@ impl Wire for Transfer {
             bytes: self.bytes.0,
             standby_ms: self.standby.map(|stamp| stamp.0),
             clean_task: self.clean_task.as_ref().map(ToString::to_string),
+            origins: self.origins.iter().map(|(name, origin)| (name.to_string(), origin.wire())).collect(),
         }
     }
 }
@@ -177,7 +178,9 @@ pub(super) fn transfer(message: pb::Transfer) -> Result<Transfer, Malformed> {
     let state = required(message.state, "state of a transfer")?;
     let (paused_at, at) = (state.paused_at_ms.map(time), time(state.ended_at_ms));
     let volume = |(name, size): (&String, &u64)| Ok((text(name, "volume")?, Bytes(*size).nonzero()));
+    let origin = |(name, origin): (String, _)| Ok((text(&name, "volume")?, data_origin::read(origin)?));
     Ok(Transfer {
+        origins: message.origins.into_iter().map(origin).collect::<Result<_, Malformed>>()?,
         id: TransferId(message.id),
         project: text(&message.project, "project name")?,
         volumes: message.volumes.iter().map(volume).collect::<Result<_, Malformed>>()?,

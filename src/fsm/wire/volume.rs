@@ -2,7 +2,7 @@
 
 use mill_model::spec::BackupPolicy;
 use mill_model::volume::Fingerprint;
-use mill_model::{Bytes, NodeId, VolumeId};
+use mill_model::{Bytes, DeployId, NodeId, VolumeId};
 use mill_protos::v1 as pb;
 
 use super::read::{Malformed, text, time};
@@ -28,6 +28,8 @@ pub(super) fn to_message((id, volume): (&VolumeId, &Volume)) -> pb::Volume {
         directory: volume.directory.clone(),
         standby: volume.standby.as_ref().map(Wire::wire),
         clean_task: volume.clean_task.as_ref().map(ToString::to_string),
+        copied_from: volume.copied_from.as_ref().map(ToString::to_string),
+        data_created_at_ms: volume.data_created_at.map(|at| at.0),
         presence: match volume.presence {
             Presence::Unrecorded => pb::Presence::Unrecorded,
             Presence::New => pb::Presence::New,
@@ -55,6 +57,8 @@ pub(super) fn read(message: &pb::Volume) -> Result<(VolumeId, Volume), Malformed
         directory: message.directory.clone(),
         standby: message.standby.clone().map(standby::read),
         clean_task: message.clean_task.as_ref().map(|name| text(name, "task name")).transpose()?,
+        copied_from: message.copied_from.as_ref().map(|name| text(name, "project name")).transpose()?,
+        data_created_at: message.data_created_at_ms.map(time),
         presence: match pb::Presence::try_from(message.presence).map_err(|_| "presence of a volume")? {
             pb::Presence::Unrecorded => Presence::Unrecorded,
             pb::Presence::New => Presence::New,
@@ -71,6 +75,7 @@ pub(super) fn deletion_to_message((id, deletion): (&VolumeId, &Deletion)) -> pb:
         volume: id.to_string(),
         node: deletion.node.0,
         at_ms: deletion.at.0,
+        next_deploy: deletion.next_deploy.map(|id| id.0),
         owner: deletion.owner.as_ref().map(owner_to_message),
     }
 }
@@ -79,6 +84,7 @@ pub(super) fn read_deletion(message: &pb::VolumeDeletion) -> Result<(VolumeId, D
     let deletion = Deletion {
         node: NodeId(message.node),
         at: time(message.at_ms),
+        next_deploy: message.next_deploy.map(DeployId),
         owner: message.owner.as_ref().map(owner).transpose()?,
     };
     Ok((text(&message.volume, "volume")?, deletion))

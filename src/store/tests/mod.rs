@@ -18,6 +18,7 @@ use mill_drivers::store::{Damage, S3Login, SaveSource, StoreAccess, StoreAnswer,
 use mill_drivers::tree::mirror::{Mirror, Original};
 use mill_drivers::tree::{Entry, Walk};
 use mill_model::backup::{SavedVolume, Snapshot, Subject};
+use mill_model::volume::ReplicaPath;
 use mill_model::{SplitMix64, Timestamp, Workload};
 use tempfile::TempDir;
 
@@ -121,6 +122,7 @@ impl Scene {
             created_at: Some(Timestamp(7)),
             with: ["wal".parse().unwrap()].into(),
             is_companion: true,
+            replica: None,
         };
         SaveSource {
             directory: self.volume.path().into(),
@@ -239,8 +241,11 @@ fn restic_checks_and_restores_what_was_saved() {
 fn subjects_are_stored_as_paths_tags_and_descriptions() {
     let (scene, _store) = Scene::in_directory();
     let digest: mill_model::Digest = format!("sha256:{}", "a".repeat(64)).parse().unwrap();
+    let Subject::Volume(named) = scene.source(None).subject else { panic!("it isn't a volume") };
+    let replica = Some(ReplicaPath { service: "db".parse().unwrap(), slot: 2, path: "/a, b".to_owned() });
     let subjects = [
-        scene.source(None).subject,
+        Subject::Volume(named.clone()),
+        Subject::Volume(SavedVolume { replica, ..named }),
         Subject::State { images: [digest.clone()].into() },
         Subject::Image {
             repository: Workload { project: "shop".parse().unwrap(), name: "web".parse().unwrap() },

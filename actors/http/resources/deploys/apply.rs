@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use mill_actors::raft::ProposeError;
 use mill_api::deploys::{Deploy, Preconditions};
-use mill_api::plan::Warning;
+use mill_api::plan::{Warning, WarningCode};
 use mill_api::{ApiError, Code};
 use mill_fsm::level::{COMMITS, HOST_OWNERS, PROJECT_CHANGES};
 use mill_fsm::{Cluster, Command, DeployKind, NewDeploy, Outcome, ProjectChange};
@@ -17,11 +17,11 @@ use mill_views::deploys as views;
 use mill_views::plan::Notes;
 
 use super::sent_secrets::NewSecrets;
-use super::{anonymous_volumes, clean_task, origin, preview_hosts, privileges};
+use super::{anonymous_volumes, clean_task, origin, partial_recovery, preview_hosts, privileges};
 use crate::caller::Caller;
 use crate::lookup;
 use crate::refusal::{not_proposed, rejected_write};
-use crate::resources::routes;
+use crate::resources::{data_origins, routes};
 use crate::server::Server;
 
 /// A deploy to be begun.
@@ -72,6 +72,9 @@ impl DeployIntent {
             .map_err(|changed| rejected_write(&changed))?;
         privileges::check(cluster, &caller.role, target)?;
         clean_task::check(cluster, self)?;
+        if !matches!(self.kind, DeployKind::Undeploy | DeployKind::Remove) {
+            data_origins::check_access(cluster, caller, project)?;
+        }
         anonymous_volumes::check_nodes(cluster, target)?;
         preview_hosts::check(cluster, caller, target, self.origin.as_ref())?;
         routes::check(cluster, caller, target, &*server.backend.drivers().seal)?;
@@ -82,7 +85,7 @@ impl DeployIntent {
 
         let mut base_revision = self.preconditions.revision;
         if self.preconditions.keeps_data {
-            check_data(cluster, self)?;
+            refuse_risks(project, mill_views::data_risks::of(cluster, target, &self.unchanged_files))?;
             base_revision = Some(cluster.revision(project));
         }
         let commit = self.commit.clone().map(Commit::shortened);
@@ -143,6 +146,13 @@ pub(super) fn check(server: &Server, caller: &Caller, wanted: &DeployIntent) -> 
 
 /// Begins a deploy, unless there would be nothing to do.
 pub(crate) async fn begin(server: &Server, caller: Caller, wanted: DeployIntent) -> Result<Deploy, ApiError> {
+    if wanted.preconditions.keeps_data {
+        caller.may_deploy(&wanted.target.name)?;
+        refuse_risks(
+            &wanted.target.name,
+            partial_recovery::left_behind(server, &caller, &wanted.target).await,
+        )?;
+    }
     let before = server.cluster();
     let mut change = wanted.change(server, &caller, &before)?;
     let project = &wanted.target.name;
@@ -173,14 +183,13 @@ pub(super) fn about_services(notes: Notes) -> impl Iterator<Item = Warning> {
         .flat_map(|(name, warnings)| warnings.into_iter().map(move |warning| warning.about(&name)))
 }
 
-fn check_data(cluster: &Cluster, wanted: &DeployIntent) -> Result<(), ApiError> {
-    let target = &wanted.target;
-    let risks = mill_views::data_risks::of(cluster, target, &wanted.unchanged_files);
-    let risks: Vec<String> = about_services(risks).map(|risk| risk.message).collect();
+fn refuse_risks(project: &ProjectName, notes: Notes) -> Result<(), ApiError> {
+    let risks = about_services(notes).filter(|warning| warning.code == WarningCode::DataDetached);
+    let risks: Vec<String> = risks.map(|risk| risk.message).collect();
     if risks.is_empty() {
         return Ok(());
     }
-    Err(ApiError::new(Code::DataAtRisk, format!("{} would run without its present data", target.name))
+    Err(ApiError::new(Code::DataAtRisk, format!("{project} would run without its present data"))
         .because(risks.join("; "))
         .hint("nothing was changed. Keep the mount as it is, or run the command with `--yes`, which leaves the old data unused"))
 }

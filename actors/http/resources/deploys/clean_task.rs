@@ -11,7 +11,7 @@ use super::apply::DeployIntent;
 pub(super) fn check(cluster: &Cluster, wanted: &DeployIntent) -> Result<(), ApiError> {
     let target = &wanted.target;
     let is_copying =
-        cluster.active_transfers().any(|it| it.project == target.name && it.clean_task.is_some());
+        cluster.active_transfers().any(|it| it.project == target.name && it.clean_tasks().next().is_some());
     if is_copying && target.services.iter().any(ServiceSpec::is_public) {
         return Err(ApiError::new(
             Code::Conflict,
@@ -22,7 +22,14 @@ pub(super) fn check(cluster: &Cluster, wanted: &DeployIntent) -> Result<(), ApiE
 
     for (id, volume) in target.containers().flat_map(|container| cluster.volumes_of(&target.name, container))
     {
-        let Some(task) = volume.clean_task.as_ref().filter(|_| !volume.is_deleted) else { continue };
+        let of_file = wanted
+            .origin
+            .iter()
+            .filter(|_| volume.copied_from.is_some())
+            .find_map(|it| it.clean_task.as_ref());
+        let Some(task) = volume.clean_task.as_ref().or(of_file).filter(|_| !volume.is_deleted) else {
+            continue;
+        };
         let steps = cluster.preview(target, wanted.kind.clone(), &wanted.kept);
         let runs = wanted.kind.has_new_config()
             && !target.may_fail(task)

@@ -4,7 +4,9 @@ use mill_actors::raft::ProposeError;
 use mill_api::deploys::DeployRequest;
 use mill_api::plan::{Warning, WarningCode};
 use mill_api::{ApiError, Code};
-use mill_fsm::level::{CHOICES, GRANTS, LINK_TARGETS, ORIGINS, OWNERSHIP, PREVIEWS, RUN_ACTIONS};
+use mill_fsm::level::{
+    CHOICES, DATA_ORIGINS, GRANTS, LINK_TARGETS, ORIGINS, OWNERSHIP, PREVIEWS, RUN_ACTIONS,
+};
 use mill_fsm::{Cluster, Command};
 use mill_model::choices::DeployChoices;
 use mill_model::compose::{Preview, ProjectOrigin};
@@ -165,6 +167,9 @@ pub(super) fn of(
     }
     if cluster.level < RUN_ACTIONS {
         origin.env_file = None;
+    }
+    if cluster.level < DATA_ORIGINS {
+        origin.clean_task = None;
     }
     if cluster.level < LINK_TARGETS {
         origin.link_targets = None;

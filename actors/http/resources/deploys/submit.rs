@@ -21,8 +21,8 @@ use super::images::{UnresolvedImage, check_registries, pin};
 use super::mount_access::{MountPolicy, deployed_specs};
 use super::sent_secrets::{self, NewSecrets};
 use super::{
-    abstract_sockets, anonymous_volumes, grants, image_settings, mounts, node_data, origin, privileges,
-    production_paths, pushed_images, run_actions, volume_sizes,
+    abstract_sockets, anonymous_volumes, grants, image_settings, mounts, node_data, origin, partial_recovery,
+    privileges, production_paths, pushed_images, run_actions, volume_sizes,
 };
 use crate::caller::Caller;
 use crate::refusal::rejected_write;
@@ -223,7 +223,7 @@ async fn prepare(
     volume_sizes::check(server, caller, &target, &mut notes).await?;
     note_risks(server, &cluster, &target, &mut notes).await;
     let mut prepared = PreparedDeploy::new(target, notes, warnings, secrets);
-    prepared.compare_with_deployed(server, request).await?;
+    prepared.compare_with_deployed(server, caller, request).await?;
     Ok(prepared)
 }
 
@@ -236,6 +236,7 @@ impl PreparedDeploy {
     async fn compare_with_deployed(
         &mut self,
         server: &Server,
+        caller: &Caller,
         request: &DeployRequest,
     ) -> Result<(), ApiError> {
         // Asking the registries took time.
@@ -248,7 +249,10 @@ impl PreparedDeploy {
         self.warnings.extend(sent_secrets::undone_versions(&cluster, target));
 
         self.unchanged_files = node_data::unchanged_files(server, &cluster, target).await;
-        for (name, warnings) in mill_views::data_risks::of(&cluster, target, &self.unchanged_files) {
+        let detached = mill_views::data_risks::of(&cluster, target, &self.unchanged_files);
+        for (name, warnings) in
+            detached.into_iter().chain(partial_recovery::left_behind(server, caller, target).await)
+        {
             self.notes.entry(name).or_default().extend(warnings);
         }
         Ok(())

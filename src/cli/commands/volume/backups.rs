@@ -7,10 +7,12 @@ use mill_api::{Api, volumes};
 use mill_model::text::short_id;
 use mill_model::{Bytes, NodeName, VolumeId};
 
+use super::whole_project;
 use crate::connection::ConnectionArgs;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::name_args::VolumeArg;
+use crate::invocation::Invocation;
+use crate::name_args::{VolumeOrAll, VolumeSelection};
 use crate::ui::Ui;
 use crate::volumes::backups::stored;
 use crate::volumes::transfer::finish;
@@ -22,17 +24,18 @@ use crate::volumes::transfer::finish;
 /// volume or cluster.
 ///
 /// The other volumes that were saved at the same instant are restored too, because a database needs all of its volumes.
+/// `--all` restores each volume of a project from its latest backup.
 #[derive(Debug, Args)]
 pub(super) struct RestoreArgs {
-    /// The volume, as `PROJECT/NAME`, or as `NAME` in the project's directory
-    pub(super) volume: VolumeArg,
+    #[command(flatten)]
+    volumes: VolumeOrAll,
 
     /// Backup ID from `mill volume backups` (default: the volume's latest)
-    #[arg(long, value_name = "BACKUP")]
+    #[arg(long, value_name = "BACKUP", conflicts_with = "all")]
     from: Option<String>,
 
     /// Volume size, such as 10G (default: taken from the existing volume, its config or the backup)
-    #[arg(long)]
+    #[arg(long, conflicts_with = "all")]
     size: Option<Bytes>,
 
     /// Node for a volume that has none yet (default: the eligible node with the most free memory)
@@ -40,19 +43,19 @@ pub(super) struct RestoreArgs {
     node: Option<NodeName>,
 
     /// Restore only this volume, without the others that were saved at the same instant
-    #[arg(long)]
+    #[arg(long, conflicts_with = "all")]
     only: bool,
 
     /// Skip the confirmation prompt
     #[arg(short, long)]
-    pub(super) yes: bool,
+    yes: bool,
 
     #[command(flatten)]
     pub(super) reach: ConnectionArgs,
 }
 
 impl RestoreArgs {
-    pub(super) fn request(&self) -> TransferRequest {
+    fn request(&self) -> TransferRequest {
         TransferRequest {
             kind: TransferKind::Restore,
             node: self.node.clone(),
@@ -61,6 +64,20 @@ impl RestoreArgs {
             together: !self.only,
             only_new: false,
             clean_task: None,
+        }
+    }
+}
+
+pub(super) async fn run(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    invocation: &Invocation,
+    args: &RestoreArgs,
+) -> Result<(), CliError> {
+    match args.volumes.resolve(invocation)? {
+        VolumeSelection::One(id) => restore(ui, api, &id, args.request(), args.yes).await,
+        VolumeSelection::All(project) => {
+            whole_project::restore(ui, api, &project, args.node.clone(), args.yes).await
         }
     }
 }

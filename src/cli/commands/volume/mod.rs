@@ -7,6 +7,7 @@ mod import;
 pub(crate) mod move_volume;
 mod release;
 pub(crate) mod replaced;
+mod whole_project;
 
 use clap::{Args, Subcommand};
 use mill_api::transfers::{CANCEL, TransferKind, TransferRequest};
@@ -150,9 +151,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &VolumeA
             volumes::backups::back_up(ui, api, &args.volume.resolve(invocation)?).await
         }
         VolumeCommand::Backups(args) => volumes::backups::list(ui, api, invocation, args).await,
-        VolumeCommand::Restore(args) => {
-            backups::restore(ui, api, &args.volume.resolve(invocation)?, args.request(), args.yes).await
-        }
+        VolumeCommand::Restore(args) => backups::run(ui, api, invocation, args).await,
         VolumeCommand::Revert(args) => replaced::revert(ui, api, invocation, args).await,
         VolumeCommand::Replaced(args) => replaced::run(ui, api, invocation, args).await,
         VolumeCommand::Cancel(args) => cancel(ui, api, &args.volume.resolve(invocation)?).await,

@@ -5,11 +5,12 @@ use mill_api::Api;
 use mill_api::transfers::{ALL_REPLACED, DELETE_REPLACED, REPLACED, REVERT, ReplacedData, RevertRequest};
 use mill_model::text::space;
 
+use super::whole_project;
 use crate::connection::ConnectionArgs;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::invocation::Invocation;
-use crate::name_args::VolumeArg;
+use crate::name_args::{VolumeArg, VolumeOrAll, VolumeSelection};
 use crate::ui::{Align, Table, Terminal, Ui, age, ahead};
 use crate::volumes::transfer::{follow, names};
 
@@ -37,13 +38,15 @@ pub(super) struct ReplacedArgs {
 ///
 /// Restarts the volume's services with the previous data. The current data is then kept for a day. Volumes that were
 /// restored together are reverted together. A purged project also gets its secrets back.
+///
+/// `--all` brings back the volumes that a project has last lost together, as by `mill down --volumes`.
 #[derive(Debug, Args)]
 pub(super) struct RevertArgs {
-    /// The volume, as `PROJECT/NAME`, or as `NAME` in the project's directory
-    volume: VolumeArg,
+    #[command(flatten)]
+    volumes: VolumeOrAll,
 
     /// ID from `mill volume replaced` (default: the most recently replaced data)
-    #[arg(long, value_name = "ID")]
+    #[arg(long, value_name = "ID", conflicts_with = "all")]
     to: Option<u64>,
 
     /// Skip the confirmation prompt
@@ -79,7 +82,10 @@ pub(super) async fn revert(
     invocation: &Invocation,
     args: &RevertArgs,
 ) -> Result<(), CliError> {
-    let id = &args.volume.resolve(invocation)?;
+    let id = &match args.volumes.resolve(invocation)? {
+        VolumeSelection::One(id) => id,
+        VolumeSelection::All(project) => return whole_project::revert(ui, api, &project, args.yes).await,
+    };
     let all = api.call(REPLACED, id, &()).await?;
     let data = all.iter().rfind(|data| args.to.map_or(!data.standby, |to| to == data.id)).ok_or_else(|| {
         if let (None, Some(standby)) = (args.to, all.last()) {
@@ -100,8 +106,11 @@ pub(super) async fn revert(
     }
     let source = if data.standby { "standby copy that was dropped at" } else { "data of" };
     ui.confirm(&format!("Revert the volume {id} to its {source} {}?", data.replaced_at), args.yes)?;
-    let begun = api.call(REVERT, id, &RevertRequest { to: data.id }).await?;
+    let begun = api.call(REVERT, id, &RevertRequest { to: data.id, with: [].into() }).await?;
     let done = follow(ui, api, id, begun).await?;
+    if data.reclaimable.is_some() {
+        whole_project::name_remaining(ui, api, id).await?;
+    }
     ui.answer(&done, |done, _| {
         let what = if done.volumes.len() == 1 { "is reverted to its" } else { "are reverted to their" };
         format!("{} {what} {source} {}\n", names(done), data.replaced_at)

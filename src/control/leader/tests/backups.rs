@@ -64,7 +64,7 @@ fn snapshot(series: &str, at: u64, name: &str, subject: Subject) -> Snapshot {
 /// A backup of the volume that has this name now.
 fn saved(world: &World, name: &str) -> SavedVolume {
     let created_at = Some(world.cluster.volumes[&id(name)].created_at);
-    SavedVolume { id: id(name), size: None, created_at, with: [].into(), is_companion: false }
+    SavedVolume { id: id(name), size: None, created_at, with: [].into(), replica: None, is_companion: false }
 }
 
 fn of_volume(series: &str, at: u64, volume: SavedVolume) -> Snapshot {

@@ -33,6 +33,7 @@ pub(super) fn restores_a_directory(author: &mut Author) {
     author.writes(4, Command::RemoveNode(lost.id));
     let transfer = Transfer {
         clean_task: None,
+        origins: [].into(),
         id: author.cluster.next_transfer(at),
         project: id.project.clone(),
         volumes: [(id.name.clone(), None)].into(),

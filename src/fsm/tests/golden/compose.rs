@@ -85,6 +85,7 @@ fn records_a_preview(author: &mut Author, project: ProjectName) {
         own_volumes: Some(["data".parse().unwrap()].into()),
         link_targets: Some(["/etc/keys/site.key".to_owned()].into()),
         application: Some("notes".parse().unwrap()),
+        clean_task: Some(name(1)),
         images: [("web".parse().unwrap(), "r.test/web:v1".parse().unwrap())].into(),
         domains: vec![Domain { host: "app.test".to_owned(), service: name(0), port: 3000.try_into().ok() }],
         preview: Some(Preview {

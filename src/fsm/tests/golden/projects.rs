@@ -9,10 +9,12 @@ use mill_model::node::parse_label;
 use mill_model::route::{ForwardAuth, Route};
 use mill_model::spec::AnonymousVolume;
 use mill_model::spec::{NodeMount, OneOff};
+use mill_model::volume::ReplicaPath;
 use mill_model::{Bytes, RunAction};
 
 use super::*;
 use crate::DataCommand;
+use crate::data_origin::DataOrigin;
 use crate::transfer::{Transfer, TransferKind, TransferState, TransferStep};
 
 /// A deploy brings a secret and an origin, and an outdated one is refused. Its service is stopped and started until
@@ -60,6 +62,7 @@ pub(super) fn changes_a_project(author: &mut Author) {
     author.writes(4, Command::PurgeProject { project: "saved".parse().unwrap(), by, keeps_secrets: true });
     assert!(author.cluster.secret(&secret).is_some());
     undoes_a_purge(author);
+    restores_with_origins(author);
     limits_a_preview(author);
     creates_without_starting(author);
 }
@@ -147,9 +150,8 @@ fn limits_a_preview(author: &mut Author) {
 fn undoes_a_purge(author: &mut Author) {
     let project: ProjectName = "undone".parse().unwrap();
     let volumes = ["a", "b"].map(|name| (name.parse().unwrap(), None));
-    import(author, &project, volumes.into());
-    let place =
-        mill_model::volume::ReplicaPath { service: "db".parse().unwrap(), slot: 1, path: "/data".to_owned() };
+    import(author, &project, volumes.into(), BTreeMap::new());
+    let place = ReplicaPath { service: "db".parse().unwrap(), slot: 1, path: "/data".to_owned() };
     author.writes(4, DataCommand::AssignVolume("undone/b".parse().unwrap(), place).into());
     let secret: SecretId = "undone/key".parse().unwrap();
     let by = "ann".to_owned();
@@ -165,10 +167,30 @@ fn undoes_a_purge(author: &mut Author) {
     assert!(author.cluster.secret(&secret).is_none() && author.cluster.has_purged_secrets(&project));
 }
 
-fn import(author: &mut Author, project: &ProjectName, volumes: BTreeMap<VolumeName, Option<Bytes>>) {
+/// A volume gets earlier data with its replica's path, and then a copy from another project.
+fn restores_with_origins(author: &mut Author) {
+    let id: VolumeId = "returned/data".parse().unwrap();
+    let replica = Some(ReplicaPath { service: name(0), slot: 2, path: "/data".to_owned() });
+    let own = DataOrigin { created_at: Some(Timestamp(1)), replica, ..DataOrigin::default() };
+    let copy =
+        DataOrigin { copied_from: "whole".parse().ok(), clean_task: Some(name(1)), ..DataOrigin::default() };
+    for origin in [own.clone(), copy] {
+        import(author, &id.project, [(id.name.clone(), None)].into(), [(id.name.clone(), origin)].into());
+    }
+    assert_eq!(author.cluster.former_origin(&id, Timestamp(u64::MAX)), Some(&own));
+    assert_eq!(author.cluster.uncleaned_sources(&id.project).count(), 1);
+}
+
+fn import(
+    author: &mut Author,
+    project: &ProjectName,
+    volumes: BTreeMap<VolumeName, Option<Bytes>>,
+    origins: BTreeMap<VolumeName, DataOrigin>,
+) {
     let id = author.cluster.next_transfer(author.cluster.time);
     let transfer = Transfer {
         clean_task: None,
+        origins,
         id,
         project: project.clone(),
         volumes,

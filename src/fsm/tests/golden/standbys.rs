@@ -63,6 +63,7 @@ fn sync(author: &mut Author, id: &VolumeId, node: NodeId) {
 fn begin(author: &mut Author, id: &VolumeId, to: NodeId, kind: TransferKind) -> TransferId {
     let transfer = Transfer {
         clean_task: None,
+        origins: [].into(),
         id: author.cluster.next_transfer(Timestamp(4)),
         project: id.project.clone(),
         volumes: [(id.name.clone(), None)].into(),

@@ -1,0 +1,164 @@
+//! Tests that reverts and restores bring a whole project back, and that a deploy asks if only a part has returned.
+
+use std::fs;
+use std::path::PathBuf;
+
+use mill_api::tokens::CreateToken;
+use mill_cli::Exit;
+use mill_model::RoleName;
+use mill_model::limits::REPLACED_KEPT_FOR;
+use tempfile::TempDir;
+
+use super::backups::set_store;
+use super::client::{Client, only_node, run_test};
+use super::machine::TestNode;
+use super::until;
+
+const COMPOSE: &str = "services:
+  db: {image: registry.test/db:v1, restart: always, volumes: ['data:/data']}
+  queue: {image: registry.test/queue:v1, restart: always, volumes: [/queue]}
+  web: {image: registry.test/web:v1, restart: always, volumes: ['./uploads:/uploads']}
+volumes: {data: {}}";
+
+const PATHS: [&str; 3] = ["/data", "/queue", "/uploads"];
+
+pub(super) struct Project {
+    pub(super) node: TestNode,
+    pub(super) laptop: Client,
+    pub(super) store: TempDir,
+}
+
+impl Project {
+    /// Deploys a named volume, an anonymous one and a copied directory, and writes `first` to each.
+    pub(super) async fn deployed() -> Self {
+        let node = only_node().await;
+        let store = tempfile::tempdir().unwrap();
+        set_store(&node.api(), &store).await;
+        let laptop = Client::remote(&node, &CreateToken::new(RoleName::Admin)).await;
+        laptop.write("compose.yaml", COMPOSE);
+        laptop.write("uploads/rows", "developer");
+        let project = Self { node, laptop, store };
+        project.run(&["up"]).await;
+        project.write("first");
+        project
+    }
+
+    pub(super) async fn run(&self, lines: &[&str]) {
+        for line in lines {
+            self.laptop.expect(line, Exit::Ok).await;
+        }
+    }
+
+    pub(super) fn edit(&self, from: &str, to: &str) {
+        self.laptop.write("compose.yaml", &COMPOSE.replace(from, to));
+    }
+
+    fn file(&self, path: &str) -> Option<PathBuf> {
+        let running = self.node.fakes.containers.running();
+        let launches =
+            self.node.fakes.containers.started().into_iter().filter(|it| running.contains(&it.name));
+        launches.flat_map(|it| it.mounts).find(|it| it.path == path).map(|it| it.source.join("rows"))
+    }
+
+    pub(super) fn write(&self, text: &str) {
+        for path in PATHS {
+            fs::write(self.file(path).unwrap(), text).unwrap();
+        }
+    }
+
+    /// Waits until the containers have these rows at [`PATHS`].
+    pub(super) async fn has(&self, expected: [&str; 3]) {
+        until("the containers have their rows", async || {
+            let found =
+                PATHS.map(|path| self.file(path).map(|it| fs::read_to_string(it).unwrap_or_default()));
+            if found == expected.map(|it| Some(it.to_owned())) { Ok(()) } else { Err(format!("{found:?}")) }
+        })
+        .await;
+    }
+
+    async fn pass_a_day(&mut self) {
+        self.node.kill().await;
+        self.node.fakes.clock.jump_forward(REPLACED_KEPT_FOR);
+        self.node.start().await;
+        until("the deletions have expired", async || {
+            let left = self.node.cluster().deletions.len();
+            if left == 0 { Ok(()) } else { Err(left.to_string()) }
+        })
+        .await;
+        self.laptop = Client::remote(&self.node, &CreateToken::new(RoleName::Admin)).await;
+        self.laptop.write("compose.yaml", COMPOSE);
+        self.laptop.write("uploads/rows", "developer");
+    }
+
+    async fn is_refused_for(&self, paths: &[&str]) {
+        let text = self.laptop.expect("up", Exit::Refused).await;
+        for path in PATHS {
+            assert_eq!(
+                text.contains(&format!("{path} would start without its data")),
+                paths.contains(&path),
+                "{text}"
+            );
+        }
+    }
+}
+
+#[test]
+fn hinted_revert_brings_all_volumes_back_also_after_a_fresh_start() {
+    run_test(async || {
+        let project = Project::deployed().await;
+        let text = project.laptop.expect("down --volumes --yes", Exit::Ok).await;
+        assert!(text.contains("`mill volume revert --all -p notes`"), "{text}");
+        project.run(&["up"]).await;
+        project.has(["", "", "developer"]).await;
+
+        project.run(&["volume revert --all -p notes --yes"]).await;
+        project.has(["first"; 3]).await;
+        project.laptop.expect("volume revert --all --yes", Exit::Failed).await;
+    });
+}
+
+#[test]
+fn deploy_after_a_partial_revert_needs_consent() {
+    run_test(async || {
+        let project = Project::deployed().await;
+        project.run(&["down --volumes --yes"]).await;
+        let text = project.laptop.expect("volume revert data --yes", Exit::Ok).await;
+        assert!(text.contains("not reverted: notes/anon-queue"), "{text}");
+        project.is_refused_for(&["/queue", "/uploads"]).await;
+
+        // A task creates a volume, but that isn't consent.
+        project.run(&["compose run -d web"]).await;
+        project.is_refused_for(&["/queue", "/uploads"]).await;
+        project.run(&["up --yes", "up"]).await;
+        project.has(["first", "", "developer"]).await;
+    });
+}
+
+#[test]
+fn deploy_after_a_partial_restore_needs_consent_and_the_rest_can_be_restored() {
+    run_test(async || {
+        let mut project = Project::deployed().await;
+        project.run(&["backup now", "down --purge --yes"]).await;
+        project.pass_a_day().await;
+        project.run(&["volume restore data"]).await;
+        project.is_refused_for(&["/queue", "/uploads"]).await;
+
+        project.run(&["volume restore --all --yes", "up"]).await;
+        project.has(["first"; 3]).await;
+    });
+}
+
+#[test]
+fn restore_never_chooses_a_backup_of_the_data_that_a_revert_has_undone() {
+    run_test(async || {
+        let project = Project::deployed().await;
+        project.run(&["volume backup data", "down --volumes --yes", "up"]).await;
+        project.write("second");
+        project.run(&["backup now", "volume revert --all --yes"]).await;
+        project.write("third");
+
+        project.run(&["volume restore data --yes"]).await;
+        project.laptop.expect("volume restore anon-queue-queue-1 --yes", Exit::Failed).await;
+        project.has(["first", "third", "third"]).await;
+    });
+}
