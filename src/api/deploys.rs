@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use mill_model::compose::ProjectOrigin;
+use mill_model::names::VolumeName;
 use mill_model::spec::FileEntry;
 use mill_model::{
     Advice, Commit, DeployId, ImageRef, ProjectName, RunAction, SecretName, Timestamp, Workload, WorkloadName,
@@ -177,6 +178,12 @@ pub struct DeployRequest {
     /// Services and tasks that are deployed keep their config. Only their numbers of replicas follow the file.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub no_recreate: bool,
+    /// Services that get new containers with new anonymous volumes. The old volumes are deleted if the deploy succeeds.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub renew_volumes: BTreeSet<WorkloadName>,
+    /// Volumes that were backed up for this deploy. The history names their latest backups.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub backed_up: BTreeSet<VolumeName>,
 }
 
 /// Conditions for a deploy or a rollback. Nodes before Mill 0.3 refuse them.
@@ -229,6 +236,8 @@ impl DeployRequest {
             unpublished: false,
             actions: BTreeMap::new(),
             no_recreate: false,
+            renew_volumes: BTreeSet::new(),
+            backed_up: BTreeSet::new(),
         }
     }
 }

@@ -1,6 +1,7 @@
 //! `POST /v1/plan`: what a deploy would do. Nothing is changed.
 
 use mill_config::Diagnostic;
+use mill_model::names::VolumeName;
 use mill_model::{DeployId, ImageRef, NodeName, ProjectName, WorkloadName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -41,6 +42,9 @@ pub struct Plan {
     /// Warnings about the file as a whole.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<Warning>,
+    /// Volumes with a backup schedule whose services get another image from a registry. The client backs them up first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub back_up_first: Vec<VolumeName>,
 }
 
 impl Plan {
@@ -168,6 +172,8 @@ pub enum WarningCode {
     ClientAddress,
     /// A path that has data would get another volume or directory, or none.
     DataDetached,
+    /// A node has files of an earlier volume, in whose place a new one is created.
+    DataLeftOnNode,
     /// The data of a volume or directory is missing from its node, so that its containers can't start.
     DataMissing,
     /// A volume needs the space of deleted data that can still be reverted.

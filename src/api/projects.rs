@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use mill_model::compose::{DeployedProject, Preview};
 use mill_model::maintenance::Maintenance;
+use mill_model::names::VolumeName;
 use mill_model::{Commit, DeployId, ImageRef, ProjectName, SecretId, Timestamp, VolumeId, WorkloadName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -149,6 +150,9 @@ pub struct HistoryEntry {
     /// The services whose canaries serve, or whose new replicas are watched. A promotion ends that.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub trials: Vec<Trial>,
+    /// The ids of the backups that were made before it, by their volumes.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub backups: BTreeMap<VolumeName, String>,
 }
 
 impl HistoryEntry {

@@ -319,6 +319,7 @@ pub(crate) fn history() -> Vec<HistoryEntry> {
         current: false,
         commit: None,
         trials: vec![],
+        backups: [].into(),
     };
     vec![
         HistoryEntry { took_ms: None, ..entry(15, Action::Deploy, DeployState::Running, 5) },
@@ -375,6 +376,7 @@ pub(crate) fn plan() -> Plan {
     };
     Plan {
         warnings: vec![],
+        back_up_first: vec![],
         project: "shop".parse().unwrap(),
         current: Some(DeployId(13)),
         behind: Some(DeployId(14)),

@@ -67,7 +67,7 @@ impl Cluster {
         let mut slots: BTreeMap<u32, Slot<'a>> = BTreeMap::new();
         for (id, volume, owner) in self.anonymous_volumes(&service.project) {
             let is_wanted = container.options.anonymous_volumes.iter().any(|it| it.path == owner.path);
-            if owner.service == service.name && is_wanted {
+            if owner.service == service.name && is_wanted && !self.is_withheld(service, volume) {
                 let slot = slots.entry(owner.slot).or_default();
                 slot.number = owner.slot;
                 slot.used_at = slot.used_at.max(owner.used_at);

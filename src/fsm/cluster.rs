@@ -9,8 +9,9 @@ use mill_model::compose::ProjectOrigin;
 use mill_model::names::ReceiverName;
 use mill_model::spec::Place;
 use mill_model::{
-    AllocId, ClusterSettings, ContainerSpec, DeployId, ImageId, Networks, NodeId, ProjectName, RegistryHost,
-    SecretId, ServiceSpec, SpecHash, TaskSpec, Timestamp, TokenId, TransferId, VolumeId, Workload,
+    AllocId, ClusterSettings, ContainerSpec, DeployId, ImageId, ImageRef, Networks, NodeId, ProjectName,
+    RegistryHost, SecretId, ServiceSpec, SpecHash, TaskSpec, Timestamp, TokenId, TransferId, VolumeId,
+    Workload, WorkloadName,
 };
 
 use crate::access::{AuditRecord, RegistryLogin, RetiringCa, Token};
@@ -103,6 +104,8 @@ pub struct Cluster {
     pub(crate) storage: OrdMap<ProjectName, Arc<ProjectStorage>>,
     /// The paths of nodes that projects have mounted for writing, the oldest first. Their files outlive even a purge.
     pub written_paths: Vector<(ProjectName, String)>,
+    /// The images that were pulled for services which aren't deployed, the oldest first.
+    pub(crate) pulls: Vector<(ProjectName, BTreeMap<WorkloadName, ImageRef>)>,
     /// Images that were pushed to the cluster.
     pub images: OrdMap<ImageId, PushedImage>,
     /// Certificates of the hosts that routes name.
@@ -190,6 +193,7 @@ impl Default for Cluster {
             written_paths: Vector::new(),
             deletions: OrdMap::new(),
             former_data: Vector::new(),
+            pulls: Vector::new(),
             images: OrdMap::new(),
             certificates: Arc::default(),
             settings: ClusterSettings::default(),

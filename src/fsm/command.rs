@@ -1,5 +1,6 @@
 //! Defines the commands that change the state.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use mill_model::compose::ProjectOrigin;
@@ -8,9 +9,9 @@ use mill_model::maintenance::Maintenance;
 use mill_model::node::NodeFacts;
 use mill_model::volume::ReplicaPath;
 use mill_model::{
-    AllocId, AllocStatus, DeployId, ImageId, Issuer, LabelName, Labels, Networks, NodeId, ProjectName,
-    RegistryHost, Role, SecretId, SettingsChange, TaskSpec, Timestamp, TokenId, TokenName, TransferId,
-    VolumeId, Workload, WorkloadName,
+    AllocId, AllocStatus, DeployId, ImageId, ImageRef, Issuer, LabelName, Labels, Networks, NodeId,
+    ProjectName, RegistryHost, Role, SecretId, SettingsChange, TaskSpec, Timestamp, TokenId, TokenName,
+    TransferId, VolumeId, Workload, WorkloadName,
 };
 
 use crate::access::Author;
@@ -205,6 +206,8 @@ pub enum Command {
     SetShipping(Option<Shipping>),
     /// Records the Compose project from which a project is deployed.
     SetOrigin(ProjectName, ProjectOrigin),
+    /// Records the pinned images of services that aren't deployed.
+    RecordPulls(ProjectName, BTreeMap<WorkloadName, ImageRef>),
     /// Deletes the volumes, secrets, images and certificates of a project of which nothing runs, and forgets it.
     PurgeProject {
         project: ProjectName,

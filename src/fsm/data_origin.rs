@@ -6,9 +6,9 @@
 //! - **A copy from another project stays marked until it is cleaned**, also if it is deleted and brought back.
 
 use mill_model::limits::{REPLACED_KEPT_FOR, VOLUMES_MAX};
-use mill_model::volume::ReplicaPath;
 use mill_model::{ProjectName, Timestamp, VolumeId, WorkloadName};
 
+use crate::anonymous::VolumeOwner;
 use crate::backup::BackupStatus;
 use crate::level::DATA_ORIGINS;
 use crate::volume::Volume;
@@ -24,7 +24,7 @@ pub struct DataOrigin {
     pub copied_from: Option<ProjectName>,
     pub clean_task: Option<WorkloadName>,
     /// `None` for the data of a named volume.
-    pub replica: Option<ReplicaPath>,
+    pub owner: Option<VolumeOwner>,
 }
 
 /// Data that a transfer or a deletion has taken from a volume. Its node keeps it for a day.
@@ -43,12 +43,11 @@ impl Volume {
     }
 
     pub fn origin(&self) -> DataOrigin {
-        let owner = self.owner.clone().filter(|owner| !owner.path.is_empty());
         DataOrigin {
             created_at: Some(self.data_id()),
             copied_from: self.copied_from.clone(),
             clean_task: self.clean_task.clone(),
-            replica: owner.map(|it| ReplicaPath { service: it.service, slot: it.slot, path: it.path }),
+            owner: self.owner.clone(),
         }
     }
 

@@ -8,12 +8,12 @@
 use std::sync::Arc;
 
 use mill_model::limits::{REPLACED_KEPT_FOR, VOLUMES_MAX};
-use mill_model::volume::ReplicaPath;
 use mill_model::{AllocId, DeployId, NodeId, ProjectName, SecretId, Timestamp, VolumeId};
 
 use crate::anonymous::VolumeOwner;
 use crate::level::{DATA_ORIGINS, DELETIONS};
 use crate::secret::Secret;
+use crate::transfer::{Transfer, TransferKind};
 use crate::volume::Volume;
 use crate::{Cluster, Deploy, Rejected, StopReason};
 
@@ -115,19 +115,15 @@ impl Cluster {
         self.note_change_to_save();
     }
 
-    /// Returns the use that a returning anonymous volume had. A volume that has taken its place is outdated, and its replica stops.
+    /// Returns the use that a returning anonymous volume had. If another volume has taken its place, one of the two is outdated.
+    /// A revert asks for the earlier data, but the restore of a whole project also brings back volumes that it had replaced itself.
     pub(crate) fn reclaim_place(
         &mut self,
         id: &VolumeId,
-        saved: Option<&ReplicaPath>,
+        transfer: &Transfer,
     ) -> Result<Option<VolumeOwner>, Rejected> {
-        let saved = saved.cloned().map(|ReplicaPath { service, slot, path }| VolumeOwner {
-            service,
-            slot,
-            path,
-            used_at: self.time,
-        });
-        let Some(mut owner) = self.deletions.get(id).and_then(|it| it.owner.clone()).or(saved) else {
+        let saved = transfer.origins.get(&id.name).and_then(|origin| origin.owner.clone());
+        let Some(mut owner) = saved.or_else(|| self.deletions.get(id)?.owner.clone()) else {
             return Ok(None);
         };
         let successor = self.anonymous_volumes(&id.project).find(|(.., other)| {
@@ -136,6 +132,9 @@ impl Cluster {
         if let Some((successor, _, other)) = successor {
             if self.level < DATA_ORIGINS {
                 return Ok(None);
+            }
+            if transfer.kind != TransferKind::Import && owner.used_at < other.used_at {
+                return Ok(Some(VolumeOwner { path: String::new(), ..owner }));
             }
             owner.used_at = owner.used_at.max(other.used_at);
             let successor = successor.clone();

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use imbl::OrdMap;
+use mill_model::names::VolumeName;
 use mill_model::{
     AllocId, Commit, DeployId, Failure, NodeName, ProjectName, ProjectSpec, RunAction, SecretId, Timestamp,
     WorkloadName,
@@ -117,6 +118,10 @@ pub struct Deploy {
     pub commit: Option<Box<Commit>>,
     /// Services and tasks that stay as they are. The deploy starts any other service that is stopped.
     pub kept: BTreeSet<WorkloadName>,
+    /// Services that get new anonymous volumes. See [`crate::renewal`].
+    pub renewed: BTreeSet<WorkloadName>,
+    /// The ids of the backups that were made before it.
+    pub backups: BTreeMap<VolumeName, String>,
 }
 
 /// Change that one deploy makes to one service or task.
@@ -326,6 +331,8 @@ impl Deploy {
             grace: None,
             commit: None,
             kept: BTreeSet::new(),
+            renewed: BTreeSet::new(),
+            backups: BTreeMap::new(),
         }
     }
 

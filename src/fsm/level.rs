@@ -60,7 +60,7 @@ use crate::{DataCommand, NewDeploy};
 /// 27. Deploys with run actions, also for tasks. Optional dependencies, and restarts with a dependency. One-off containers.
 ///     Variables in origins. Domains that outlast a project's volumes.
 /// 28. Volumes that become shared while they are used. Histories that keep their releases. The order of slots.
-///     Origins of data.
+///     Origins of data. Deploys that renew anonymous volumes, or name their backups. Pulls before a deploy.
 pub const LEVEL: u32 = 28;
 
 /// The first at which a node may say what it is known by in the mesh.
@@ -286,6 +286,15 @@ pub const SLOT_ORDER: u32 = 28;
 /// The first level at which data keeps its identity through reverts and restores, and a copy names its source.
 pub const DATA_ORIGINS: u32 = 28;
 
+/// The first level at which a deploy can renew anonymous volumes.
+pub const RENEWALS: u32 = 28;
+
+/// The first level at which a deploy names the backups that were made for it.
+pub const DEPLOY_BACKUPS: u32 = 28;
+
+/// The first level at which the pull of a service that isn't deployed is recorded.
+pub const PULLS: u32 = 28;
+
 /// Levels before this one have no cluster any more: what they know isn't told apart from it.
 const OLDEST: u32 = 2;
 
@@ -304,6 +313,7 @@ impl Command {
             | Self::AdvanceStep { reason: Some(StepReason::TakenBackWith { .. }), .. } => TRIALS,
             Self::SpawnTask { spec, .. } => task_level(spec),
             Self::SetMaintenance(..) => MAINTENANCE,
+            Self::RecordPulls(..) => PULLS,
             Self::SetOrigin(_, origin) => origin_level(origin),
             Self::PurgeProject { keeps_secrets: true, .. } => KEPT_SECRETS,
             Self::PurgeProject { .. } | Self::ExpireProject(_) => PREVIEWS,
@@ -385,6 +395,8 @@ impl NewDeploy {
     /// Returns the lowest level that understands the deploy.
     pub fn level(&self) -> u32 {
         let own = highest([
+            (DEPLOY_BACKUPS, !self.backups.is_empty()),
+            (RENEWALS, !self.renewed.is_empty()),
             (RUN_ACTIONS, matches!(self.kind, DeployKind::Up { .. })),
             (RUN_ACTIONS, self.target.tasks.iter().any(|task| self.kind.run_action(&task.name).is_some())),
             (REMOVALS, self.kind == DeployKind::Remove),

@@ -37,6 +37,7 @@ pub mod quota;
 pub mod rebalance;
 pub mod recovery;
 pub mod rejected;
+pub mod renewal;
 mod route;
 pub mod secret;
 pub mod shipping;

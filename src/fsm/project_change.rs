@@ -5,11 +5,12 @@
 //! - **It names the revision that it was planned for.** A client converts a Compose file with the project's volumes and mounts
 //!   in mind, and a user consents to the risks of one plan. Neither holds after another client's deploy.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use mill_model::compose::ProjectOrigin;
+use mill_model::names::VolumeName;
 use mill_model::{Commit, DeployId, ProjectName, ProjectSpec, SecretId, WorkloadName};
 
 use crate::{Cluster, DeployKind, Rejected};
@@ -31,6 +32,10 @@ pub struct NewDeploy {
     /// Time from the stop signal to SIGKILL for the replicas that it stops. `None`: that of their specs.
     pub grace: Option<Duration>,
     pub commit: Option<Box<Commit>>,
+    /// Services that get new anonymous volumes.
+    pub renewed: BTreeSet<WorkloadName>,
+    /// The ids of the backups that were made before it.
+    pub backups: BTreeMap<VolumeName, String>,
 }
 
 impl NewDeploy {
@@ -46,6 +51,8 @@ impl NewDeploy {
             watch: None,
             grace: None,
             commit: None,
+            renewed: BTreeSet::new(),
+            backups: BTreeMap::new(),
         }
     }
 }

@@ -101,6 +101,7 @@ impl Cluster {
             self.written_paths.iter().filter(|(project, _)| sees(project)).cloned().collect();
         self.deletions = kept(&self.deletions, |id, _| sees(&id.project));
         self.former_data = self.former_data.iter().filter(|it| sees(&it.volume.project)).cloned().collect();
+        self.pulls = self.pulls.iter().filter(|(project, _)| sees(project)).cloned().collect();
         self.recovery.pending.retain(|id| sees(&id.project));
         self.recovery.failures.retain(|id, _| sees(&id.project));
         self.transfers = kept(&self.transfers, |_, transfer| sees(&transfer.project));

@@ -137,6 +137,9 @@ pub struct DeployedProject {
     /// True while the cluster has nodes of a version whose deploys have no `actions`. Those don't send this field.
     #[serde(default = "always")]
     pub lacks_run_actions: bool,
+    /// True while the cluster has nodes of a version whose deploys have no `renew_volumes`. Those don't send this field.
+    #[serde(default = "always")]
+    pub lacks_renewals: bool,
     /// The ports that any project publishes in the range from which Mill chooses.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub taken_ports: BTreeSet<u16>,
@@ -214,6 +217,7 @@ impl DeployedProject {
                 taken_ports: self.taken_ports.clone(),
                 built: self.built.clone(),
                 deleted_volumes: self.deleted_volumes.clone(),
+                images: self.images.clone(),
                 written_paths: self.written_paths.clone(),
                 ..Self::default()
             }

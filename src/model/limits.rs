@@ -78,6 +78,9 @@ pub const FAILURES_BEFORE_GIVEN_BACK: u32 = 5;
 /// wasn't ready, two bad luck.
 pub const FAILURES_BEFORE_ROLLBACK: u32 = 3;
 
+/// Projects whose pulls before a deploy are remembered. A script deploys within minutes of its pull.
+pub const PROJECTS_WITH_PULLS_MAX: usize = 32;
+
 /// Deploys that a project's history keeps. Only a successful release displaces another one, so there may be a few more.
 pub const HISTORY_KEPT: usize = 20;
 

@@ -122,7 +122,7 @@ pub(crate) fn describe(file: &SnapshotFile) -> Option<Snapshot> {
         Some(ReplicaPath {
             service: values(SERVICE_TAG).next()?.parse().ok()?,
             slot: values(SLOT_TAG).next()?.parse().ok()?,
-            path: file.description.clone()?,
+            path: description.to_owned(),
         })
     };
     let subject = if path == STATE_PATH {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mill_fsm::Cluster;
 use mill_fsm::level::{
-    CHOICES, CONTAINER_NETWORK, HOST_OPTIONS, MONITORED_UPDATES, PROJECT_CHANGES, RUN_ACTIONS,
+    CHOICES, CONTAINER_NETWORK, HOST_OPTIONS, MONITORED_UPDATES, PROJECT_CHANGES, RENEWALS, RUN_ACTIONS,
 };
 use mill_model::compose::{CHOSEN_PORTS, DeployedProject, DeployedService, ServiceDefaults};
 use mill_model::image::DEFAULT_TAG;
@@ -78,6 +78,7 @@ pub fn of(cluster: &Cluster, project: &ProjectName, here: &NodeName) -> Deployed
         lacks_private_mode: cluster.level < CONTAINER_NETWORK,
         lacks_host_options: cluster.level < HOST_OPTIONS,
         lacks_run_actions: cluster.level < RUN_ACTIONS,
+        lacks_renewals: cluster.level < RENEWALS,
         taken_ports: BTreeSet::new(),
         built: built(cluster, project),
         defaults: spec
@@ -133,6 +134,7 @@ fn images(
         .map(|(name, container, _)| (name.clone(), container.image.clone()));
     deployed
         .chain(cluster.origins.get(project).into_iter().flat_map(|origin| origin.images.clone()))
+        .chain(cluster.pulled_images(project))
         .collect()
 }
 

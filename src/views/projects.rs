@@ -56,6 +56,7 @@ pub fn history(cluster: &Cluster, project: &mill_fsm::Project) -> Vec<HistoryEnt
         current: current == Some(past.deploy),
         commit: commit(cluster, past),
         trials: vec![],
+        backups: cluster.deploys.get(&past.deploy).map(|it| it.backups.clone()).unwrap_or_default(),
     });
     open.map(|deploy| without_record(deploy)).chain(ended).collect()
 }
@@ -73,6 +74,7 @@ pub(crate) fn without_record(deploy: &mill_fsm::Deploy) -> HistoryEntry {
         images: images(&deploy.target),
         current: false,
         commit: deploy.commit.as_deref().cloned(),
+        backups: deploy.backups.clone(),
         trials: deploy.trials().map(|trial| deploys::trial(&trial)).collect(),
     }
 }

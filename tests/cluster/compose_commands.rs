@@ -458,7 +458,7 @@ fn dry_run_names_the_volumes_that_would_be_renewed() {
         let project = Project::new("services: {db: {image: registry.test/db:v1, volumes: [/data]}}").await;
         project.starts("compose up -d").await;
         let output = project.root.expect("compose --dry-run up -d -V", Exit::Ok).await;
-        assert!(output.contains("remove db, and delete the volume anon-db"), "{output}");
+        assert!(output.contains("anon-db-data-1 is deleted if the deploy succeeds"), "{output}");
     });
 }
 

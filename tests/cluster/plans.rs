@@ -5,7 +5,8 @@ use std::fs;
 use mill_api::tokens::CreateToken;
 use mill_cli::Exit;
 use mill_drivers::images::ImageConfig;
-use mill_model::RoleName;
+use mill_drivers::volumes::Volumes as _;
+use mill_model::{RoleName, Timestamp};
 
 use super::backups::set_store;
 use super::client::{Client, only_node, run_test};
@@ -144,5 +145,40 @@ fn image_that_cannot_be_pulled_is_built_instead() {
             plan.contains("registry.test/published") && plan.contains("mill.local/notes/unpublished"),
             "{plan}"
         );
+    });
+}
+
+#[test]
+fn pull_counts_before_the_first_deploy() {
+    run_test(async || {
+        let node = only_node().await;
+        let root = Client::on_node(&node);
+        root.write("compose.yaml", "services: {web: {image: registry.test/web:v1}}");
+        assert!(root.run("compose run -d --pull never web").await.text.contains("there is no image"));
+
+        for line in ["compose pull", "compose run -d --pull never web", "compose up -d --pull never"] {
+            root.expect(line, Exit::Ok).await;
+        }
+    });
+}
+
+#[test]
+fn plan_names_the_files_that_an_earlier_cluster_has_left_in_the_place_of_a_volume() {
+    run_test(async || {
+        let node = only_node().await;
+        let old =
+            node.fakes.volumes.mount(&"notes/data".parse().unwrap(), Some(Timestamp(1)), None).await.unwrap();
+        fs::write(old.path.join("rows"), "rows").unwrap();
+        let mut root = Client::on_node(&node);
+        root.write(
+            "compose.yaml",
+            "services: {db: {image: registry.test/db:v1, volumes: ['data:/data']}}\nvolumes: {data: {}}",
+        );
+
+        for (answer, exit) in [(Some(""), Exit::Refused), (None, Exit::Ok)] {
+            root.answer = answer;
+            assert!(root.expect("up", exit).await.contains("files of an earlier volume"));
+        }
+        assert!(!root.expect("plan", Exit::Ok).await.contains("earlier volume"));
     });
 }

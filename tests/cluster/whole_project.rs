@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use mill_api::tokens::CreateToken;
 use mill_cli::Exit;
+use mill_drivers::containers::Script;
 use mill_model::RoleName;
 use mill_model::limits::REPLACED_KEPT_FOR;
 use tempfile::TempDir;
@@ -12,7 +13,7 @@ use tempfile::TempDir;
 use super::backups::set_store;
 use super::client::{Client, only_node, run_test};
 use super::machine::TestNode;
-use super::until;
+use super::{ms, until};
 
 const COMPOSE: &str = "services:
   db: {image: registry.test/db:v1, restart: always, volumes: ['data:/data']}
@@ -82,6 +83,7 @@ impl Project {
         self.node.start().await;
         until("the deletions have expired", async || {
             let left = self.node.cluster().deletions.len();
+            self.node.api().projects().await.map_err(|error| error.to_string())?;
             if left == 0 { Ok(()) } else { Err(left.to_string()) }
         })
         .await;
@@ -106,7 +108,7 @@ impl Project {
 fn hinted_revert_brings_all_volumes_back_also_after_a_fresh_start() {
     run_test(async || {
         let project = Project::deployed().await;
-        let text = project.laptop.expect("down --volumes --yes", Exit::Ok).await;
+        let text = project.laptop.expect("down --purge --yes", Exit::Ok).await;
         assert!(text.contains("`mill volume revert --all -p notes`"), "{text}");
         project.run(&["up"]).await;
         project.has(["", "", "developer"]).await;
@@ -122,15 +124,15 @@ fn deploy_after_a_partial_revert_needs_consent() {
     run_test(async || {
         let project = Project::deployed().await;
         project.run(&["down --volumes --yes"]).await;
-        let text = project.laptop.expect("volume revert data --yes", Exit::Ok).await;
-        assert!(text.contains("not reverted: notes/anon-queue"), "{text}");
-        project.is_refused_for(&["/queue", "/uploads"]).await;
+        let text = project.laptop.expect("volume revert anon-queue-queue-1 --yes", Exit::Ok).await;
+        assert!(text.contains("not reverted: notes/data;"), "{text}");
+        project.is_refused_for(&["/data"]).await;
 
-        // A task creates a volume, but that isn't consent.
-        project.run(&["compose run -d web"]).await;
-        project.is_refused_for(&["/queue", "/uploads"]).await;
+        // A task creates the volume, but that isn't consent.
+        project.run(&["compose run -d db"]).await;
+        project.is_refused_for(&["/data"]).await;
         project.run(&["up --yes", "up"]).await;
-        project.has(["first", "", "developer"]).await;
+        project.has(["", "first", "first"]).await;
     });
 }
 
@@ -160,5 +162,73 @@ fn restore_never_chooses_a_backup_of_the_data_that_a_revert_has_undone() {
         project.run(&["volume restore data --yes"]).await;
         project.laptop.expect("volume restore anon-queue-queue-1 --yes", Exit::Failed).await;
         project.has(["first", "third", "third"]).await;
+    });
+}
+
+#[test]
+fn renewal_of_anonymous_volumes_is_rolled_back_with_its_deploy_and_can_be_reverted() {
+    run_test(async || {
+        let project = Project::deployed().await;
+        project
+            .node
+            .fakes
+            .containers
+            .script("crash", Script { ends: Some((ms(100), 1)), ..Script::default() });
+        for (from, to) in [("queue:v1", "crash:v1"), ("db:v1,", "crash:v1, depends_on: [queue],")] {
+            project.edit(from, to);
+            project.laptop.expect("compose up -d -V", Exit::Failed).await;
+            project.has(["first"; 3]).await;
+        }
+
+        project.edit("", "");
+        project.run(&["compose up -d -V"]).await;
+        project.has(["first", "", "first"]).await;
+        let cluster = project.node.cluster();
+        assert_eq!(cluster.volumes.values().filter(|volume| !volume.is_deleted).count(), 3);
+
+        project.run(&["volume revert --all --yes"]).await;
+        project.has(["first"; 3]).await;
+    });
+}
+
+#[test]
+fn new_image_of_a_service_with_data_comes_after_a_backup_that_the_history_names() {
+    run_test(async || {
+        let project = Project::deployed().await;
+        project.edit("db:v1", "db:v2");
+        assert!(!project.laptop.expect("up", Exit::Ok).await.contains("backing up"), "it has no schedule");
+
+        project.run(&["backup schedule nightly", "down"]).await;
+        project.edit("db:v1", "db:v3");
+        let plan = project.laptop.expect("plan", Exit::Ok).await;
+        assert_eq!(
+            (plan.matches("back up the").count(), plan.contains("back up the volume data")),
+            (1, true)
+        );
+        project.run(&["up"]).await;
+        project.write("converted");
+
+        let history = project.laptop.expect("history", Exit::Ok).await;
+        let (_, backup) = history.split_once("data=").unwrap();
+        project.run(&[&format!("volume restore data --yes --from {backup:.8}")]).await;
+        project.has(["first", "converted", "converted"]).await;
+    });
+}
+
+#[test]
+fn failed_backup_before_a_new_image_stops_a_terminal_and_warns_a_script() {
+    run_test(async || {
+        let mut project = Project::deployed().await;
+        project.run(&["backup schedule nightly"]).await;
+        fs::remove_dir_all(project.store.path()).unwrap();
+        project.edit("db:v1", "db:v2");
+
+        let running = project.node.fakes.containers.running();
+        for (answer, exit) in [(Some(""), Exit::Refused), (None, Exit::Ok)] {
+            assert_eq!(project.node.fakes.containers.running(), running);
+            project.laptop.answer = answer;
+            assert!(project.laptop.expect("up", exit).await.contains("notes/data, which wasn't backed up"));
+        }
+        assert!(!project.laptop.expect("history", Exit::Ok).await.contains("data="));
     });
 }

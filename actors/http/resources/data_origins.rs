@@ -3,10 +3,12 @@
 use mill_api::{ApiError, Code};
 use mill_drivers::volumes::ReplacedCopy;
 use mill_fsm::Cluster;
+use mill_fsm::anonymous::VolumeOwner;
 use mill_fsm::data_origin::DataOrigin;
 use mill_fsm::level::DATA_ORIGINS;
 use mill_fsm::transfer::Transfer;
 use mill_model::backup::Snapshot;
+use mill_model::volume::ReplicaPath;
 use mill_model::{ProjectName, VolumeId};
 
 use crate::caller::Caller;
@@ -22,12 +24,17 @@ pub(super) fn add_to_restore(
     if cluster.level < DATA_ORIGINS {
         return;
     }
-    for (index, saved) in backups.iter().filter_map(Snapshot::volume).enumerate() {
+    for (index, (used_at, saved)) in backups.iter().filter_map(|it| Some((it.at, it.volume()?))).enumerate() {
         let target = if index == 0 { id } else { &saved.id };
         let mut origin = DataOrigin::default();
         if saved.id == *target {
             origin.created_at = saved.created_at;
-            origin.replica.clone_from(&saved.replica);
+            origin.owner = saved.replica.clone().map(|ReplicaPath { service, slot, path }| VolumeOwner {
+                service,
+                slot,
+                path,
+                used_at,
+            });
         } else if saved.id.project != target.project {
             let recorded = cluster.origins.get(&target.project).and_then(|it| it.clean_task.clone());
             transfer.clean_task = transfer.clean_task.take().or(recorded);

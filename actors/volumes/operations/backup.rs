@@ -12,6 +12,7 @@ use mill_drivers::volumes::{MountedVolume, VolumeError};
 use mill_fsm::Cluster;
 use mill_fsm::backup::SavedBackup;
 use mill_model::backup::{SavedVolume, Snapshot, Subject};
+use mill_model::volume::ReplicaPath;
 use mill_model::{ContainerName, Timestamp, VolumeId};
 use mill_volume::{BackupOperation, OperationError, Reply};
 use thiserror::Error;
@@ -187,11 +188,12 @@ impl Backup {
 
     fn describe(&self, cluster: &Cluster, id: &VolumeId) -> SavedVolume {
         let volume = cluster.volumes.get(id);
+        let owner = volume.and_then(|volume| volume.owner.clone());
         SavedVolume {
             id: id.clone(),
             size: volume.and_then(|volume| volume.size),
             created_at: volume.map(mill_fsm::volume::Volume::data_id),
-            replica: volume.and_then(|volume| volume.origin().replica),
+            replica: owner.map(|it| ReplicaPath { service: it.service, slot: it.slot, path: it.path }),
             with: self.mounts.keys().filter(|other| *other != id).map(|other| other.name.clone()).collect(),
             is_companion: !self.wanted.contains(id),
         }

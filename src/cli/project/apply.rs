@@ -8,7 +8,7 @@ use mill_model::names::VolumeName;
 use mill_model::{VolumeId, WorkloadName};
 
 use super::down::Down;
-use super::finding::FindingKind;
+use super::finding::{Finding, FindingKind};
 use super::intent::{Goal, Intent};
 use super::plan::{Plan, Step};
 use super::planner::BegunDeploy;
@@ -20,7 +20,7 @@ use crate::error::CliError;
 use crate::exit::Exit;
 use crate::ui::Ui;
 use crate::variables;
-use crate::volumes::seeds;
+use crate::volumes::{backups, seeds};
 use crate::workload::deployed_spec;
 
 impl Plan {
@@ -49,7 +49,7 @@ impl Plan {
     }
 }
 
-/// Builds, runs the steps, and begins the deploy.
+/// Builds, backs up, runs the steps, and begins the deploy.
 pub(super) async fn deploy(
     ui: &mut Ui<'_>,
     api: &Api,
@@ -77,6 +77,9 @@ pub(super) async fn deploy(
         preconditions.keeps_data = !is_confirmed && intent.audience != Audience::Consenting;
     }
 
+    if let Some(forecast) = &forecast {
+        back_up(ui, api, &mut deployment, &forecast.back_up_first, review).await?;
+    }
     run_steps(ui, api, &deployment, &steps).await?;
     let mut deploy = api.deploy(&deployment.request).await.map_err(|error| deployment.refused(error))?;
     if review.has_accepted(FindingKind::ServerFiles) {
@@ -115,6 +118,38 @@ pub(crate) async fn run_steps(
         }
     }
     Ok(())
+}
+
+/// Backs volumes up, and names them in the request.
+async fn back_up(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    deployment: &mut Deployment,
+    volumes: &[VolumeName],
+    review: &mut Review,
+) -> Result<(), CliError> {
+    let mut failures = vec![];
+    for name in volumes {
+        if deployment.request.backed_up.contains(name) {
+            continue;
+        }
+        let id = VolumeId::new(&deployment.spec.name, name);
+        match backups::save(ui, api, &id).await {
+            Ok((_, others)) => {
+                deployment.request.backed_up.extend(others.into_iter().chain([id]).map(|id| id.name));
+            }
+            Err(error) if error.exit == Exit::Interrupted => {
+                return Err(error.if_interrupted("nothing was deployed"));
+            }
+            Err(error) => {
+                let message = format!("a new image gets the data of {id}, which wasn't backed up");
+                let reasons = error.because.iter().map(|it| it.reason.clone());
+                let reason = reasons.reduce(|all, next| format!("{all}; {next}")).unwrap_or(error.message);
+                failures.push(Finding::new(FindingKind::BackupFailed, message).detail(reason));
+            }
+        }
+    }
+    review.accept(ui, &failures)
 }
 
 fn create_directory(path: &str) -> Result<(), CliError> {

@@ -56,6 +56,9 @@ impl ComposeOptions {
         if options.no_deps && !self.no_start {
             sidecars::require_owners(api, &deployment.spec, |name| options.names(name)).await?;
         }
+        if self.renews_anonymous_volumes && renews_in_deploy(deployment) {
+            deployment.request.renew_volumes = anonymous_volumes(deployment, options).into_values().collect();
+        }
         deployment.request.no_recreate |= self.no_recreate;
         deployment.request.actions.clear();
         let mut deployed = api.services().await?;
@@ -161,6 +164,11 @@ async fn stops(
     };
     let stopped = deployment.spec.workloads().filter(|(name, ..)| !keeps_running(name));
     Ok(stopped.map(|(name, ..)| (name.clone(), RunAction::Stop)).collect())
+}
+
+/// Returns false while the cluster has nodes before Mill 0.4. The client then deletes the volumes before the deploy.
+pub(super) fn renews_in_deploy(deployment: &Deployment) -> bool {
+    deployment.compose.as_ref().is_some_and(|project| !project.model.deployed().lacks_renewals)
 }
 
 /// Lists the anonymous volumes of the selected services, each with its service.

@@ -1,6 +1,7 @@
 //! Prints a plan instead of applying it.
 
 use mill_compose::{LocalMount, MountKind};
+use mill_model::names::VolumeName;
 
 use super::finding::Finding;
 use super::plan::{Plan, Step};
@@ -43,7 +44,7 @@ impl Plan {
             own().filter(|it| action(it, Audience::Terminal) >= Action::Warn).map(Finding::to_warning),
         );
         ui.answer_with_hints(&forecast, render::plan::render)?;
-        print_steps(ui, &self.steps)?;
+        print_steps(ui, &forecast.back_up_first, &self.steps)?;
         explain_defaults(ui, &self.deployment)?;
 
         self.require_no_refusal()?;
@@ -67,8 +68,9 @@ impl Plan {
     }
 }
 
-fn print_steps(ui: &mut Ui<'_>, steps: &[Step]) -> Result<(), CliError> {
-    let lines: Vec<String> = steps.iter().flat_map(Step::describe).collect();
+fn print_steps(ui: &mut Ui<'_>, backups: &[VolumeName], steps: &[Step]) -> Result<(), CliError> {
+    let backups = backups.iter().map(|name| format!("back up the volume {name}"));
+    let lines: Vec<String> = backups.chain(steps.iter().flat_map(Step::describe)).collect();
     if !lines.is_empty() {
         ui.say("before the deploy:")?;
     }

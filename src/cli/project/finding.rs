@@ -41,6 +41,7 @@ pub(crate) enum FindingKind {
     FrozenCode,
     DataLeftOnNode,
     LocalVariables,
+    BackupFailed,
     SafeChoices,
     Warning,
     Note,
@@ -49,7 +50,8 @@ pub(crate) enum FindingKind {
 mill_model::every!(FindingKind: UnfinishedAdoption, DockerWritesPath, MissingData, MissingMount, RunningWriter,
     CleansProduction, UnplaceableRenewal, HostMounts, DataDetached, PrivateLink, OtherDirectory, ServerFiles,
     NoCleanTask, Adoption, SecretChanged, SecretShared, PasswordRemoved, ProtectionRemoved, DeletedDataErased,
-    OlderCommit, DockerTwin, OutsideLink, FrozenCode, DataLeftOnNode, LocalVariables, SafeChoices, Warning, Note);
+    OlderCommit, DockerTwin, OutsideLink, FrozenCode, DataLeftOnNode, LocalVariables,
+    BackupFailed, SafeChoices, Warning, Note);
 
 impl Finding {
     pub(crate) fn new(kind: FindingKind, message: impl Into<String>) -> Self {

@@ -38,6 +38,7 @@ pub(super) fn unplaceable_renewal(forecast: &Forecast) -> Option<Finding> {
 const fn risk(code: WarningCode) -> Option<FindingKind> {
     match code {
         WarningCode::DataDetached => Some(FindingKind::DataDetached),
+        WarningCode::DataLeftOnNode => Some(FindingKind::DataLeftOnNode),
         WarningCode::DeletedDataErased => Some(FindingKind::DeletedDataErased),
         WarningCode::ProtectionRemoved => Some(FindingKind::ProtectionRemoved),
         WarningCode::SecretChanged => Some(FindingKind::SecretChanged),

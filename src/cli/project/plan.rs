@@ -58,6 +58,7 @@ impl Plan {
 
         let steps = steps(&facts, intent, forecast.as_ref());
         let mut findings = local_findings(&facts, intent.goal)?;
+        findings.extend(renewals(&facts.deployment, intent));
         if let Some(forecast) = &forecast {
             findings.extend(forecast::findings(forecast, &facts.deployment));
             if steps.iter().any(|step| matches!(step, Step::DeleteAnonymousVolumes(_))) {
@@ -115,6 +116,7 @@ fn steps(facts: &Facts, intent: &Intent<'_>, forecast: Option<&Forecast>) -> Vec
     steps.push(Step::CreateDirectories(facts.node_paths.to_create(deployment, forecast)));
     if let Goal::Compose(own) = intent.goal
         && own.renews_anonymous_volumes
+        && !containers::renews_in_deploy(deployment)
     {
         steps.push(Step::DeleteAnonymousVolumes(containers::anonymous_volumes(deployment, intent.options)));
     }
@@ -176,6 +178,16 @@ fn local_findings(facts: &Facts, goal: Goal) -> Result<Vec<Finding>, CliError> {
         }));
     }
     Ok(findings)
+}
+
+fn renewals(deployment: &Deployment, intent: &Intent<'_>) -> Vec<Finding> {
+    let mut volumes = containers::anonymous_volumes(deployment, intent.options);
+    volumes.retain(|_, service| deployment.request.renew_volumes.contains(service));
+    let note = |(volume, service)| {
+        let message = format!("{service} gets a new volume, and {volume} is deleted if the deploy succeeds");
+        Finding::new(FindingKind::Note, message)
+    };
+    volumes.into_iter().map(note).collect()
 }
 
 fn host_mounts(grants: &[OfferedGrant]) -> Option<Finding> {

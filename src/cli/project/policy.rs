@@ -102,7 +102,9 @@ pub(crate) const fn rule(kind: FindingKind) -> (Level, &'static str) {
         }
         Kind::RunningWriter => (Refusal, "A directory becomes a volume while a service writes to it."),
         Kind::CleansProduction => (Refusal, "A `clean-task` would write to a path of production."),
-        Kind::UnplaceableRenewal => (Refusal, "`-V` would delete volumes, and a replica fits on no node."),
+        Kind::UnplaceableRenewal => {
+            (Refusal, "`-V` is used while a node has Mill 0.3, and a replica fits on no node.")
+        }
         Kind::HostMounts => {
             (Level::Grant, "An admin mounts a node's path outside of the project without `--allow-mount`.")
         }
@@ -134,6 +136,9 @@ pub(crate) const fn rule(kind: FindingKind) -> (Level, &'static str) {
         }
         Kind::LocalVariables => {
             (Doubt, "`--data-from` serves copied data with the variables of your `.env`.")
+        }
+        Kind::BackupFailed => {
+            (Doubt, "The backup before a new image has failed. This question comes after the others.")
         }
         Kind::SafeChoices => {
             (Level::Proposal, "A deploy from another machine is the first, or has a new database port.")

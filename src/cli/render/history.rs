@@ -35,6 +35,9 @@ pub(crate) fn render_diff(diff: &DeployDiff, terminal: &Terminal) -> String {
             let _ = writeln!(text, "{name:9}{}", printable(value));
         }
     }
+    for (volume, backup) in &entry.backups {
+        let _ = writeln!(text, "backup   {} of {project}/{volume}", printable(short_id(backup)));
+    }
     for change in &diff.changes {
         let (mark, colour) = match change.kind {
             DiffKind::Added => ("+", Colour::Green),
@@ -96,6 +99,7 @@ pub(crate) fn table<'a>(
         ("AUTHOR", Align::Left),
         ("MESSAGE", Align::Left),
         ("IMAGES", Align::Left),
+        ("BACKUPS", Align::Left),
         ("REASON", Align::Left),
     ])
     .spare(&["BY", "TOOK", "IMAGES", "AUTHOR"]);
@@ -104,6 +108,8 @@ pub(crate) fn table<'a>(
         let commit = entry.commit.as_ref();
         let current = if entry.current { " (current)" } else { "" };
         let images: Vec<String> = entry.images.values().map(|image| names.name(image)).collect();
+        let backups: Vec<String> =
+            entry.backups.iter().map(|(volume, id)| format!("{volume}={}", short_id(id))).collect();
         table
             .row()
             .cell(format!("#{}", entry.id))
@@ -117,6 +123,7 @@ pub(crate) fn table<'a>(
             .cell(commit.map(|commit| commit.author.as_str()).unwrap_or_default())
             .cell(commit.map(|commit| cut(commit.message.clone(), MESSAGE_CHARS_MAX)).unwrap_or_default())
             .cell(images.join(", "))
+            .cell(backups.join(", "))
             .cell(entry.reason.clone().unwrap_or_default());
     }
     table.render(terminal)

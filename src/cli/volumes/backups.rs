@@ -1,7 +1,7 @@
 //! Backs volumes up, and lists and verifies their backups, for `mill volume` and `mill backup`.
 
 use clap::Args;
-use mill_api::backups::{BackupPhase, LIST, REQUEST, RunningBackup, StoredBackup};
+use mill_api::backups::{BackupPhase, BackupStatus, LIST, REQUEST, RunningBackup, StoredBackup};
 use mill_api::transfers::{BEGIN, TransferKind, TransferRequest};
 use mill_api::{Api, ClientError, Code, volumes};
 use mill_model::VolumeId;
@@ -18,6 +18,18 @@ use crate::name_args::VolumeArg;
 use crate::ui::{Align, Table, Terminal, Ui, age, duration};
 
 pub(crate) async fn back_up(ui: &mut Ui<'_>, api: &Api, id: &VolumeId) -> Result<(), CliError> {
+    let (status, saved) = save(ui, api, id).await?;
+    let others: String = saved.iter().map(|other| format!(", with {other}")).collect();
+    let backup = short_id(status.last.as_deref().unwrap_or_default());
+    ui.answer(&status, |_, _| format!("{id} is backed up as {backup}{others}\n"))
+}
+
+/// Makes a backup. Returns the volume's status, and the other volumes that were saved with it.
+pub(crate) async fn save(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    id: &VolumeId,
+) -> Result<(BackupStatus, Vec<VolumeId>), CliError> {
     api.call(REQUEST, id, &()).await?;
     ui.say(&format!("backing up {id}"))?;
     let api = api.clone().consistent();
@@ -43,11 +55,11 @@ pub(crate) async fn back_up(ui: &mut Ui<'_>, api: &Api, id: &VolumeId) -> Result
                 .hint(format!("`mill volume list` shows its progress; to cancel, run `mill volume cancel {id}`")));
         }
     };
-    let (None, Some(last)) = (&status.failure, &status.last) else {
+    if status.failure.is_some() || status.last.is_none() {
         return Err(CliError::new(Exit::Failed, format!("{id} wasn't backed up"))
             .because(status.failure.as_deref().unwrap_or("the cluster's backup store has changed"))
             .hint(format!("fix the cause, and run `mill volume backup {id}` again")));
-    };
+    }
     if status.state_failed {
         ui.say("warning: the store lacks the cluster's current state or an image; `mill status` shows why")?;
     }
@@ -57,8 +69,8 @@ pub(crate) async fn back_up(ui: &mut Ui<'_>, api: &Api, id: &VolumeId) -> Result
             && other.name != id.name
             && other.backup.as_ref().is_some_and(|it| it.last_at == status.last_at)
     });
-    let others: String = others.map(|other| format!(", with {}", other.id())).collect();
-    ui.answer(&status, |_, _| format!("{id} is backed up as {}{others}\n", short_id(last)))
+    let others = others.map(volumes::Volume::id).collect();
+    Ok((status, others))
 }
 
 pub(crate) fn progress(running: RunningBackup) -> String {

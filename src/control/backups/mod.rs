@@ -3,6 +3,7 @@
 //! The next time follows from the last backup that succeeded. So a node that was off makes up for many missed times with one
 //! backup, and a volume that gets a schedule gets its first backup at once if it is older than one period.
 
+mod before_deploy;
 mod history;
 pub mod recovery;
 mod schedule;
@@ -19,6 +20,7 @@ use mill_model::schedule::{NEVER, next_time};
 use mill_model::text::short_id;
 use mill_model::{Timestamp, Timings, VolumeId};
 
+pub use before_deploy::due_before;
 pub use history::History;
 pub use schedule::{is_excluded, unprotected, unsaved_mounts};
 use schedule::{is_uncleaned, schedule_of};

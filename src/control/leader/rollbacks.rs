@@ -8,7 +8,7 @@
 
 use mill_fsm::level::PROJECT_ROLLBACKS;
 use mill_fsm::{Change, Cluster, DeployKind, Outcome, Step, StepReason, StepState, StopReason};
-use mill_model::{Failure, ProjectName};
+use mill_model::{Failure, ProjectName, ServiceSpec};
 use mill_scheduler::{Health, RolloutStatus};
 
 use super::deploys::DeployContext;
@@ -129,6 +129,12 @@ impl DeployContext<'_, '_, '_> {
         matches!(step.change, Change::Create | Change::Replace)
             && matches!(step.state, StepState::Rolling | StepState::Done)
             && !step.awaits_promotion()
-            && self.deploy.target.service(&step.name).is_some_and(|spec| spec.container.is_stateful())
+            && self.deploy.target.service(&step.name).is_some_and(|spec| self.writes_old_data(spec))
+    }
+
+    /// A service that gets new anonymous volumes leaves its old ones as they were.
+    fn writes_old_data(&self, spec: &ServiceSpec) -> bool {
+        let is_renewed = self.deploy.renewed.contains(&spec.name);
+        spec.container.writes_named_storage() || spec.container.has_anonymous_volumes() && !is_renewed
     }
 }

@@ -354,6 +354,10 @@ impl Volumes for FakeVolumes {
         inspect::text_file_changed_at(&path)
     }
 
+    async fn path_of_any_data(&self, id: &VolumeId) -> Option<PathBuf> {
+        self.directories(id).into_iter().find(|path| inspect::any_data(path).is_ok_and(|it| it.is_some()))
+    }
+
     async fn inspect(
         &self,
         id: &VolumeId,

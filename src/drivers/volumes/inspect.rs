@@ -3,7 +3,7 @@
 use std::fs::{self, File, Metadata};
 use std::io::{self, ErrorKind, Read as _};
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use mill_model::Timestamp;
@@ -36,6 +36,15 @@ pub(super) fn volume(
         None if stamp.is_none() || image.exists()? => path(&image.file),
         None => path(point),
     }
+}
+
+/// Returns the image or the directory that has files at a volume's place.
+pub(super) fn any_data(point: &Path) -> Result<Option<PathBuf>, VolumeError> {
+    let image = Image::at(point);
+    if image.exists()? {
+        return Ok(Some(image.file));
+    }
+    Ok(stamp::has_files(point)?.then(|| point.to_owned()))
 }
 
 /// Inspects a directory, or the file of an image.

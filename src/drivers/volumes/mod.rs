@@ -192,6 +192,9 @@ pub trait Volumes: ReplacedCopies + StandbyCopies + Send + Sync + 'static {
     /// Returns the time of the last change to a text file of this node. `None` if the path is anything else, or can't be read.
     async fn text_file_changed_at(&self, path: PathBuf) -> Option<Timestamp>;
 
+    /// Returns the directory or the image in which this node has files under a volume's name, whatever their stamp is.
+    async fn path_of_any_data(&self, volume: &VolumeId) -> Option<PathBuf>;
+
     /// Looks at a volume's data without changing anything. `directory` is the source of its bind mount, if it stands for one.
     async fn inspect(
         &self,

@@ -355,6 +355,10 @@ impl Volumes for LocalVolumes {
         tokio::task::spawn_blocking(move || inspect::text_file_changed_at(&path)).await.ok().flatten()
     }
 
+    async fn path_of_any_data(&self, id: &VolumeId) -> Option<PathBuf> {
+        self.volume(id).off_thread(inspect::any_data).await.ok()?
+    }
+
     async fn inspect(
         &self,
         id: &VolumeId,

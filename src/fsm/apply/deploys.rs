@@ -50,6 +50,8 @@ impl Cluster {
             watch: asked.watch,
             grace: asked.grace,
             commit: asked.commit,
+            renewed: asked.renewed,
+            backups: asked.backups,
             kept,
             ..deploy
         };
@@ -129,6 +131,7 @@ impl Cluster {
         deploy.outcome = Some(outcome);
         deploy.ended_at = Some(self.time);
         self.remember(&deploy, outcome);
+        self.end_renewals(&deploy);
         if outcome == Outcome::Succeeded && deploy.kind.has_new_config() {
             self.accept_copies(&deploy);
         }

@@ -19,6 +19,7 @@ mod origins;
 mod pins;
 mod presence;
 mod project_changes;
+mod pulls;
 mod purge;
 mod rebalance;
 mod secrets;
@@ -154,6 +155,7 @@ impl Cluster {
             Command::AdoptVolume { id, node } => self.adopt_volume(&id, node),
             Command::Data(command) => self.run_data_command(command),
             Command::SetOrigin(project, origin) => self.set_origin(project, origin),
+            Command::RecordPulls(project, images) => Ok(self.record_pulls(project, images)),
             Command::PurgeProject { project, by, keeps_secrets } => {
                 let mut data = self.project_data(&project);
                 if keeps_secrets {

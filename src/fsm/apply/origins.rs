@@ -27,6 +27,7 @@ impl Cluster {
         if let Some(task) = &origin.clean_task {
             self.require_cleaning(&project, task);
         }
+        self.forget_pulls(&project, |name| origin.images.contains_key(name));
         self.origins.insert(project, origin);
         Ok(CommandOutput::Plain)
     }

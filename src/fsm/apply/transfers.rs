@@ -204,7 +204,6 @@ impl Cluster {
         id: VolumeId,
         size: Option<Bytes>,
     ) -> Result<(), Rejected> {
-        let origin = transfer.origins.get(&id.name);
         let mut new = Volume {
             copied_at: Some(transfer.stamp()),
             presence: self.recordable(Presence::Present),
@@ -226,9 +225,9 @@ impl Cluster {
             (new.data_created_at, new.copied_from, new.clean_task) =
                 (old.data_created_at, old.copied_from, old.clean_task);
         } else {
-            new.owner = self.reclaim_place(&id, origin.and_then(|origin| origin.replica.as_ref()))?;
+            new.owner = self.reclaim_place(&id, transfer)?;
         }
-        if let Some(origin) = origin {
+        if let Some(origin) = transfer.origins.get(&id.name) {
             new.set_origin(origin);
         }
         new.clean_task = transfer.clean_task.clone().or(new.clean_task);

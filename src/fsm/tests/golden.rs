@@ -361,6 +361,7 @@ fn written() -> String {
     drains_a_node(&mut author);
     kills_a_task(&mut author);
     revokes_a_token(&mut author);
+    projects::renews_a_volume(&mut author);
     let mut state = u64::from(LEVEL);
     let mut dice = || {
         // Knuth's constants, as MMIX has them: the same numbers wherever this is written.
@@ -413,6 +414,7 @@ fn read(level: u32) -> (Cluster, BTreeSet<String>, Cluster) {
                 Command::AuditOnly => "Witness".to_owned(),
                 Command::Notify(_) => "NotifyCommand".to_owned(),
                 Command::Data(_) => "DataCommand".to_owned(),
+                Command::RecordPulls(..) => "PulledImages".to_owned(),
                 command => format!("{command:?}"),
             };
             done.insert(word.split([' ', '(']).next().unwrap_or_default().to_owned());

@@ -168,6 +168,9 @@ impl Wire for Command {
                 Kind::AdoptVolume(pb::AdoptVolume { id: id.to_string(), node: node.0 })
             }
             Command::Data(command) => Kind::Data(command.wire()),
+            Command::RecordPulls(project, images) => {
+                Kind::RecordPulls(super::origin::pulls_to_message(project, images))
+            }
             Command::SetOrigin(project, origin) => {
                 Kind::SetOrigin(pb::SetOrigin { origin: Some(super::origin::to_message((project, origin))) })
             }
@@ -285,6 +288,8 @@ fn command(kind: Kind, level: u32) -> Result<Command, Malformed> {
         Kind::DeleteVolume(message) => Command::DeleteVolume(text(&message.id, "volume")?),
         Kind::ResetVolume(message) => Command::ResetVolume(text(&message.id, "volume")?),
         Kind::AdoptVolume(message) => super::volume::read_adoption(&message)?,
+        Kind::RecordPulls(message) => super::origin::read_pulls(&message)
+            .map(|(project, images)| Command::RecordPulls(project, images))?,
         Kind::SetOrigin(message) => super::origin::read_command(message)?,
         Kind::SetMaintenance(message) => super::maintenance::read_command(message)?,
         Kind::PurgeProject(message) => super::origin::read_purge(message)?,

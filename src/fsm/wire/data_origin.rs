@@ -1,10 +1,10 @@
 //! Encodes and decodes the origins of data.
 
-use mill_model::volume::ReplicaPath;
 use mill_protos::v1 as pb;
 
 use super::Wire;
 use super::read::{Malformed, required, text, time};
+use crate::anonymous::VolumeOwner;
 use crate::data_origin::{DataOrigin, FormerData};
 
 impl Wire for DataOrigin {
@@ -15,24 +15,30 @@ impl Wire for DataOrigin {
             created_at_ms: self.created_at.map(|at| at.0),
             copied_from: self.copied_from.as_ref().map(ToString::to_string),
             clean_task: self.clean_task.as_ref().map(ToString::to_string),
-            replica: self.replica.as_ref().map(|it| pb::ReplicaPath {
+            replica: self.owner.as_ref().map(|it| pb::ReplicaUse {
                 service: it.service.to_string(),
                 slot: it.slot,
                 path: it.path.clone(),
+                used_at_ms: it.used_at.0,
             }),
         }
     }
 }
 
 pub(super) fn read(message: pb::DataOrigin) -> Result<DataOrigin, Malformed> {
-    let replica = |pb::ReplicaPath { service, slot, path }| {
-        Ok::<_, Malformed>(ReplicaPath { service: text(&service, "service name")?, slot, path })
+    let replica = |pb::ReplicaUse { service, slot, path, used_at_ms }| {
+        Ok::<_, Malformed>(VolumeOwner {
+            service: text(&service, "service name")?,
+            slot,
+            path,
+            used_at: time(used_at_ms),
+        })
     };
     Ok(DataOrigin {
         created_at: message.created_at_ms.map(time),
         copied_from: message.copied_from.map(|name| text(&name, "project name")).transpose()?,
         clean_task: message.clean_task.map(|name| text(&name, "task name")).transpose()?,
-        replica: message.replica.map(replica).transpose()?,
+        owner: message.replica.map(replica).transpose()?,
     })
 }
 

@@ -1,9 +1,10 @@
 //! Deploys and their steps.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use imbl::OrdMap;
+use mill_model::names::VolumeName;
 use mill_model::{Commit, DeployId, RunAction, WorkloadName};
 use mill_protos::v1 as pb;
 
@@ -117,6 +118,8 @@ impl Wire for Deploy {
             grace_ms: self.grace.map(millis),
             commit: self.commit.as_deref().map(Wire::wire),
             kept: self.kept.iter().map(ToString::to_string).collect(),
+            renewed: self.renewed.iter().map(ToString::to_string).collect(),
+            backups: self.backups.iter().map(|(name, id)| (name.to_string(), id.clone())).collect(),
         }
     }
 }
@@ -144,7 +147,13 @@ pub(super) fn deploy(message: pb::Deploy) -> Result<Deploy, Malformed> {
         grace: message.grace_ms.map(duration),
         commit: message.commit.map(commit),
         kept: BTreeSet::from_iter(texts(&message.kept, "service name")?),
+        renewed: BTreeSet::from_iter(texts(&message.renewed, "service name")?),
+        backups: backups(message.backups)?,
     })
+}
+
+pub(super) fn backups(message: BTreeMap<String, String>) -> Result<BTreeMap<VolumeName, String>, Malformed> {
+    message.into_iter().map(|(name, id)| Ok((text(&name, "volume")?, id))).collect()
 }
 
 impl Wire for Commit {

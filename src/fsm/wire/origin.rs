@@ -1,10 +1,11 @@
 //! Encodes and decodes the origins of Compose projects.
 
+use std::collections::BTreeMap;
 use std::num::NonZeroU16;
 
-use mill_model::ProjectName;
 use mill_model::choices::DeployChoices;
 use mill_model::compose::{Domain, EnvFileRecord, Preview, ProjectOrigin};
+use mill_model::{ImageRef, ProjectName, WorkloadName};
 use mill_protos::v1 as pb;
 
 use super::read::{Malformed, duration, millis, required, text, texts, time};
@@ -132,4 +133,20 @@ pub(super) fn read_purge(message: pb::PurgeProject) -> Result<Command, Malformed
         by: message.by,
         keeps_secrets: message.keeps_secrets,
     })
+}
+
+pub(super) fn pulls_to_message(
+    project: &ProjectName,
+    images: &BTreeMap<WorkloadName, ImageRef>,
+) -> pb::PulledImages {
+    let images = images.iter().map(|(name, image)| (name.to_string(), image.to_string()));
+    pb::PulledImages { project: project.to_string(), images: images.collect() }
+}
+
+pub(super) fn read_pulls(
+    message: &pb::PulledImages,
+) -> Result<(ProjectName, BTreeMap<WorkloadName, ImageRef>), Malformed> {
+    let images =
+        message.images.iter().map(|(name, image)| Ok((text(name, "service name")?, text(image, "image")?)));
+    Ok((text(&message.project, "project name")?, images.collect::<Result<_, Malformed>>()?))
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use mill_model::DeployId;
 use mill_protos::v1 as pb;
 
-use super::deploy::{commit, deploy_kind};
+use super::deploy::{backups, commit, deploy_kind};
 use super::read::{Malformed, duration, each, millis, required, text, texts};
 use super::{Wire, origin, spec};
 use crate::{NewDeploy, ProjectChange};
@@ -25,6 +25,8 @@ impl Wire for NewDeploy {
             watch_ms: self.watch.map(millis),
             grace_ms: self.grace.map(millis),
             commit: self.commit.as_deref().map(Wire::wire),
+            renewed: self.renewed.iter().map(ToString::to_string).collect(),
+            backups: self.backups.iter().map(|(name, id)| (name.to_string(), id.clone())).collect(),
         }
     }
 }
@@ -41,6 +43,8 @@ pub(super) fn deploy(message: pb::BeginDeploy) -> Result<NewDeploy, Malformed> {
         watch: message.watch_ms.map(duration),
         grace: message.grace_ms.map(duration),
         commit: message.commit.map(commit),
+        renewed: BTreeSet::from_iter(texts(&message.renewed, "service name")?),
+        backups: backups(message.backups)?,
     })
 }
 

@@ -65,6 +65,11 @@ pub(crate) fn to_snapshot(cluster: &Cluster) -> pb::Snapshot {
         written_paths: cluster.written_paths.iter().map(super::storage::path_to_message).collect(),
         deletions: cluster.deletions.iter().map(volume::deletion_to_message).collect(),
         former_data: cluster.former_data.iter().map(Wire::wire).collect(),
+        pulls: cluster
+            .pulls
+            .iter()
+            .map(|(project, images)| super::origin::pulls_to_message(project, images))
+            .collect(),
         storage: cluster.storage.values().map(|storage| storage.wire()).collect(),
         shipping: cluster.shipping.as_ref().map(Wire::wire),
         backup_store: cluster.backup_store.as_ref().map(Wire::wire),
@@ -121,6 +126,7 @@ pub(crate) fn from_snapshot(message: pb::Snapshot) -> Result<Cluster, Malformed>
         written_paths: each(message.written_paths, super::storage::read_path)?.into(),
         deletions: each(message.deletions, |it| volume::read_deletion(&it))?.into(),
         former_data: each(message.former_data, super::data_origin::read_former)?.into(),
+        pulls: each(message.pulls, |it| super::origin::read_pulls(&it))?.into(),
         storage: each(message.storage, super::storage::read)?.into(),
         shipping: message.shipping.map(super::shipping::read),
         backup_store: message.backup_store.map(super::backup::store).transpose()?,

@@ -139,10 +139,14 @@ impl ContainerSpec {
 
     /// Returns true if the container writes data that outlives it. An earlier version may be unable to read that data.
     pub fn is_stateful(&self) -> bool {
+        self.writes_named_storage() || self.has_anonymous_volumes()
+    }
+
+    /// Returns true if it writes to a named volume, an NFS export or a bind mount.
+    pub fn writes_named_storage(&self) -> bool {
         let outlives = |volume: &&VolumeMount| volume.is_persistent() || volume.export().is_some();
         self.volumes.iter().filter(outlives).any(|volume| !volume.read_only)
             || self.writable_mounts().next().is_some()
-            || self.has_anonymous_volumes()
     }
 
     pub const fn has_anonymous_volumes(&self) -> bool {

@@ -1,6 +1,6 @@
 //! Makes one log entry of a request that changes a project, and writes it or tries it on a copy of the state.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,11 +8,12 @@ use mill_actors::raft::ProposeError;
 use mill_api::deploys::{Deploy, Preconditions};
 use mill_api::plan::{Warning, WarningCode};
 use mill_api::{ApiError, Code};
-use mill_fsm::level::{COMMITS, HOST_OWNERS, PROJECT_CHANGES};
+use mill_fsm::level::{COMMITS, DEPLOY_BACKUPS, HOST_OWNERS, PROJECT_CHANGES};
 use mill_fsm::{Cluster, Command, DeployKind, NewDeploy, Outcome, ProjectChange};
 use mill_model::compose::ProjectOrigin;
 use mill_model::limits::DURATION_MAX;
-use mill_model::{Commit, ProjectName, ProjectSpec, WorkloadName};
+use mill_model::names::VolumeName;
+use mill_model::{Commit, ProjectName, ProjectSpec, VolumeId, WorkloadName};
 use mill_views::deploys as views;
 use mill_views::plan::Notes;
 
@@ -34,6 +35,8 @@ pub(crate) struct DeployIntent {
     pub(super) commit: Option<Commit>,
     pub(super) preconditions: Preconditions,
     pub(super) kept: BTreeSet<WorkloadName>,
+    pub(super) renewed: BTreeSet<WorkloadName>,
+    pub(super) backed_up: BTreeSet<VolumeName>,
     pub(super) secrets: NewSecrets,
     pub(super) origin: Option<ProjectOrigin>,
     /// The node's files that no container has changed, so that other files may take their places.
@@ -52,6 +55,8 @@ impl DeployIntent {
             commit: None,
             preconditions: Preconditions::default(),
             kept: BTreeSet::new(),
+            renewed: BTreeSet::new(),
+            backed_up: BTreeSet::new(),
             secrets: NewSecrets::default(),
             origin: None,
             unchanged_files: BTreeSet::new(),
@@ -101,6 +106,8 @@ impl DeployIntent {
             watch: self.watch,
             grace: self.grace,
             commit: commit.filter(|_| cluster.level >= COMMITS).map(Box::new),
+            renewed: self.renewed.clone(),
+            backups: self.backups(cluster),
         };
         Ok(ProjectChange {
             deploy,
@@ -109,6 +116,14 @@ impl DeployIntent {
             secrets: vec![],
             origin: self.origin.clone(),
         })
+    }
+
+    fn backups(&self, cluster: &Cluster) -> BTreeMap<VolumeName, String> {
+        let latest = |name: &VolumeName| {
+            let volume = cluster.volumes.get(&VolumeId::new(&self.target.name, name))?;
+            Some((name.clone(), volume.backups.last.as_ref()?.id.clone()))
+        };
+        self.backed_up.iter().filter(|_| cluster.level >= DEPLOY_BACKUPS).filter_map(latest).collect()
     }
 
     fn command(&self, server: &Server, change: &ProjectChange) -> Result<Command, ApiError> {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
+use mill_api::plan::{Warning, WarningCode};
 use mill_api::{ApiError, Code};
 use mill_fsm::Cluster;
 use mill_fsm::volume::Volume;
@@ -51,6 +52,30 @@ pub(super) async fn note_missing(
             if is_missing(server, cluster, &id, volume).await {
                 notes.entry(name.clone()).or_default().push(missing_data::in_plan(cluster, &id, volume));
             }
+        }
+    }
+}
+
+/// Warns of each new volume under whose name this node has files. They are an earlier cluster's, as after `mill clean --data`.
+pub(super) async fn note_unclaimed(
+    server: &Server,
+    cluster: &Cluster,
+    target: &ProjectSpec,
+    notes: &mut Notes,
+) {
+    for (name, container, _) in target.workloads() {
+        for mount in container.persistent_volumes() {
+            let id = VolumeId::new(&target.name, &mount.name);
+            if cluster.volumes.contains_key(&id) || cluster.transfer_of(&id).is_some() {
+                continue;
+            }
+            let Some(path) = server.backend.drivers().volumes.path_of_any_data(&id).await else { continue };
+            let (node, path) = (server.node_name(), path.display());
+            notes.entry(name.clone()).or_default().push(Warning::new(
+                WarningCode::DataLeftOnNode,
+                format!("{id} is a new volume, without the files of an earlier volume in {node}:{path}"),
+                format!("those are kept. To use them, first run `mill volume import {id} DIRECTORY` on {node}; an `.img` file needs `mount -o loop,ro`"),
+            ));
         }
     }
 }

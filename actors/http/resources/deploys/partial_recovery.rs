@@ -11,7 +11,7 @@ use mill_model::backup::{SavedVolume, Snapshot};
 use mill_model::names::VolumeName;
 use mill_model::text::short_id;
 use mill_model::volume::{is_local_copy, is_same_directory};
-use mill_model::{ProjectSpec, VolumeId, WorkloadName};
+use mill_model::{ContainerSpec, ProjectSpec, VolumeId, WorkloadName};
 use mill_views::plan::Notes;
 
 use crate::caller::Caller;
@@ -102,14 +102,13 @@ async fn kept_deletions<'a>(
 }
 
 fn fresh_paths<'a>(cluster: &Cluster, target: &'a ProjectSpec) -> Vec<FreshPath<'a>> {
-    let used = cluster.storage_of(&target.name).used_volumes;
     let existing = |name| cluster.volumes.get(&VolumeId::new(&target.name, name)).filter(|it| !it.is_deleted);
     // A task or an interrupted deploy may have created the volume. One that a user has filled is meant.
     let is_fresh = |name| {
         existing(name).is_none_or(|volume| {
             let is_filled =
                 volume.data_created_at.is_some() || volume.copied_at.is_some() && !is_local_copy(name);
-            !is_filled && !used.contains(name)
+            !is_filled && !was_deployed(cluster, &VolumeId::new(&target.name, name), volume)
         })
     };
 
@@ -132,6 +131,18 @@ fn fresh_paths<'a>(cluster: &Cluster, target: &'a ProjectSpec) -> Vec<FreshPath<
         }
     }
     paths
+}
+
+/// Returns true if a deploy has mounted this very volume. The record of storage knows only its name.
+fn was_deployed(cluster: &Cluster, id: &VolumeId, volume: &Volume) -> bool {
+    let Some(project) = cluster.projects.get(&id.project) else {
+        return cluster.storage_of(&id.project).used_volumes.contains(&id.name);
+    };
+    let mounts = |spec: &ProjectSpec| {
+        spec.containers().flat_map(ContainerSpec::persistent_volumes).any(|it| it.name == id.name)
+    };
+    mounts(&project.spec())
+        || project.history.iter().any(|past| past.ended_at > volume.created_at && mounts(&past.target))
 }
 
 impl FreshPath<'_> {

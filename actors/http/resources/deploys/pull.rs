@@ -1,8 +1,10 @@
 //! Resolves the tags of a project's images, and records the result for clients that don't follow tags on every deploy.
 
+use std::collections::BTreeMap;
+
 use mill_api::deploys::{self, ServiceImages};
 use mill_api::{ApiError, Code};
-use mill_fsm::level::ORIGINS;
+use mill_fsm::level::{ORIGINS, PULLS};
 use mill_fsm::{Cluster, Command};
 use mill_model::limits::WORKLOADS_PER_PROJECT_MAX;
 use mill_model::{ProjectName, ProjectSpec, TaskSpec};
@@ -37,10 +39,16 @@ async fn pull(
         .origins
         .get(&project)
         .filter(|_| cluster.level >= ORIGINS && cluster.projects.contains_key(&project));
+    let (of_origin, others): (BTreeMap<_, _>, BTreeMap<_, _>) = images
+        .images
+        .clone()
+        .into_iter()
+        .partition(|(name, _)| known.is_some_and(|it| it.services.contains(name)));
+    if !others.is_empty() && cluster.level >= PULLS {
+        server.propose(&caller.for_part("/new"), Command::RecordPulls(project.clone(), others)).await?;
+    }
     if let Some(mut origin) = known.cloned() {
-        origin
-            .images
-            .extend(images.images.clone().into_iter().filter(|(name, _)| origin.services.contains(name)));
+        origin.images.extend(of_origin);
         server.propose(&caller, Command::SetOrigin(project, origin)).await?;
     }
     Ok(images)

@@ -46,8 +46,8 @@ pub(super) fn set_generations(target: &mut ProjectSpec, request: &DeployRequest,
     let Some(last) = last.or_else(|| Some(cluster.projects.get(&target.name)?.spec())) else { return };
     for (name, container) in containers_mut(target) {
         let Some((_, old, _)) = last.workloads().find(|(own, ..)| *own == name) else { continue };
-        container.options.generation =
-            old.options.generation.wrapping_add(request.recreate.contains(name).into());
+        let is_recreated = request.recreate.contains(name) || request.renew_volumes.contains(name);
+        container.options.generation = old.options.generation.wrapping_add(is_recreated.into());
     }
 }
 

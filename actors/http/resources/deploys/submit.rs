@@ -77,7 +77,10 @@ fn intent(
     secrets: NewSecrets,
 ) -> DeployIntent {
     let target = Arc::new(target);
+    let mut renewed = request.renew_volumes.clone();
+    renewed.retain(|name| target.service(name).is_some() && !request.keep.contains(name));
     DeployIntent {
+        renewed,
         kind: run_actions::kind(&server.cluster(), &target, &request),
         origin: origin::of(server, &caller.grant, &target, &request),
         target,
@@ -87,6 +90,7 @@ fn intent(
         commit: request.commit,
         preconditions: request.preconditions.unwrap_or_default(),
         kept: request.keep,
+        backed_up: request.backed_up,
         secrets,
         unchanged_files: BTreeSet::new(),
     }
@@ -261,6 +265,7 @@ impl PreparedDeploy {
 
 async fn note_risks(server: &Server, cluster: &Cluster, target: &ProjectSpec, notes: &mut Notes) {
     node_data::note_missing(server, cluster, target, notes).await;
+    node_data::note_unclaimed(server, cluster, target, notes).await;
     let unused = image_settings::unused(server, cluster, target).await;
     let conflicts = abstract_sockets::conflicts(server, cluster, target).await;
     for (name, warnings) in unused.into_iter().chain(conflicts).chain(mill_views::risks::of(cluster, target))

@@ -99,7 +99,11 @@ fn records_a_preview(author: &mut Author, project: ProjectName) {
         services: [name(0)].into(),
         volumes: [("Keep_Me".to_owned(), "data".parse().unwrap())].into(),
     };
+    let mut pulled = origin.images.clone();
+    pulled.insert(name(1), "r.test/tool:v1".parse().unwrap());
+    author.writes(4, Command::RecordPulls(project.clone(), pulled));
     author.writes(4, Command::SetOrigin(project.clone(), origin));
+    assert_eq!(author.cluster.pulled_images(&project).len(), 1);
     let secret = "my-app/mill.variables".parse().unwrap();
     author.writes(4, Command::UpdateSecret { secret, sealed: vec![1], by: "ann".to_owned(), if_version: 7 });
     let allow_networks = vec!["192.0.2.0/24".parse().unwrap()];

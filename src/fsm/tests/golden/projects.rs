@@ -14,6 +14,7 @@ use mill_model::{Bytes, RunAction};
 
 use super::*;
 use crate::DataCommand;
+use crate::anonymous::VolumeOwner;
 use crate::data_origin::DataOrigin;
 use crate::transfer::{Transfer, TransferKind, TransferState, TransferStep};
 
@@ -170,8 +171,9 @@ fn undoes_a_purge(author: &mut Author) {
 /// A volume gets earlier data with its replica's path, and then a copy from another project.
 fn restores_with_origins(author: &mut Author) {
     let id: VolumeId = "returned/data".parse().unwrap();
-    let replica = Some(ReplicaPath { service: name(0), slot: 2, path: "/data".to_owned() });
-    let own = DataOrigin { created_at: Some(Timestamp(1)), replica, ..DataOrigin::default() };
+    let owner =
+        Some(VolumeOwner { service: name(0), slot: 2, path: "/data".to_owned(), used_at: Timestamp(2) });
+    let own = DataOrigin { created_at: Some(Timestamp(1)), owner, ..DataOrigin::default() };
     let copy =
         DataOrigin { copied_from: "whole".parse().ok(), clean_task: Some(name(1)), ..DataOrigin::default() };
     for origin in [own.clone(), copy] {
@@ -179,6 +181,22 @@ fn restores_with_origins(author: &mut Author) {
     }
     assert_eq!(author.cluster.former_origin(&id, Timestamp(u64::MAX)), Some(&own));
     assert_eq!(author.cluster.uncleaned_sources(&id.project).count(), 1);
+}
+
+/// A deploy that renews the volumes of a service deletes its old one. It advances the time.
+pub(super) fn renews_a_volume(author: &mut Author) {
+    let id: VolumeId = "renewed/old".parse().unwrap();
+    import(author, &id.project, [(id.name.clone(), None)].into(), BTreeMap::new());
+    let place = ReplicaPath { service: name(0), slot: 0, path: "/data".to_owned() };
+    author.writes(4, DataCommand::AssignVolume(id.clone(), place).into());
+
+    let service = ServiceSpec::new(name(0), "r.test/app:v1".parse().unwrap());
+    let target = ProjectSpec { name: id.project.clone(), services: vec![service], tasks: vec![] };
+    let backups = [(id.name.clone(), "ab".repeat(32))].into();
+    let new = NewDeploy { renewed: [name(0)].into(), backups, ..deploy(DeployKind::Deploy, target) };
+    author.writes(author.cluster.time.0 + 1, Command::BeginDeploy(new));
+    finish(author, &id.project);
+    assert!(author.cluster.volumes[&id].is_deleted);
 }
 
 fn import(
