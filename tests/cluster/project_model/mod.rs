@@ -3,9 +3,13 @@
 //! [`steps`] draws the clients, edits, commands and faults. [`model`] predicts their results, and [`checks`] holds the
 //! product to its promises (docs/reference/guarantees.md) after each command. A failing sequence is shrunk.
 //!
+//! [`data_model`] and [`data_checks`] do the same for the commands that delete, save and bring back volumes.
+//!
 //! `MILL_MODEL_SEEDS=100..200` runs other seeds.
 
 mod checks;
+mod data_checks;
+mod data_model;
 mod gate;
 mod model;
 mod planted;
@@ -22,6 +26,9 @@ use super::client::run_test;
 /// The seeds of each run. Two tests share them, so that they run in parallel.
 const SEEDS: Range<u64> = 0..12;
 
+/// The seeds for the model of data. Each takes about five seconds.
+const DATA_SEEDS: Range<u64> = 0..4;
+
 #[test]
 fn commands_keep_their_promises_with_even_seeds() {
     check_seeds(0);
@@ -30,6 +37,14 @@ fn commands_keep_their_promises_with_even_seeds() {
 #[test]
 fn commands_keep_their_promises_with_odd_seeds() {
     check_seeds(1);
+}
+
+#[test]
+fn data_survives_scaling_and_returns_with_reverts_and_restores() {
+    for seed in seeds(DATA_SEEDS) {
+        eprintln!("seed {seed}");
+        run_test(async || data_checks::run(&data_model::draw(seed)).await);
+    }
 }
 
 #[test]
@@ -89,13 +104,16 @@ fn check(steps: &[Step]) {
     run(steps, world::unchanged).unwrap_or_else(|violation| panic!("{violation}"));
 }
 
-fn check_seeds(remainder: u64) {
-    let seeds = std::env::var("MILL_MODEL_SEEDS").map_or(SEEDS, |text| {
+fn seeds(default: Range<u64>) -> Range<u64> {
+    std::env::var("MILL_MODEL_SEEDS").map_or(default, |text| {
         let (from, to) = text.split_once("..").expect("MILL_MODEL_SEEDS is FROM..TO");
         from.parse().unwrap()..to.parse().unwrap()
-    });
+    })
+}
+
+fn check_seeds(remainder: u64) {
     let mut reports = vec![];
-    for seed in seeds.filter(|seed| seed % 2 == remainder) {
+    for seed in seeds(SEEDS).filter(|seed| seed % 2 == remainder) {
         // A command that hangs ends the test with a panic.
         eprintln!("seed {seed}");
         let steps = steps::draw(seed);

@@ -224,18 +224,18 @@ pub(super) fn draw(seed: u64) -> Vec<Step> {
     steps
 }
 
-struct Dice(SeededRandom);
+pub(super) struct Dice(pub(super) SeededRandom);
 
 impl Dice {
-    fn below(&self, limit: u64) -> u64 {
+    pub(super) fn below(&self, limit: u64) -> u64 {
         self.0.number().unwrap() % limit
     }
 
-    fn percent(&self, chance: u64) -> bool {
+    pub(super) fn percent(&self, chance: u64) -> bool {
         self.below(100) < chance
     }
 
-    fn pick<T: Copy>(&self, choices: &[T]) -> T {
+    pub(super) fn pick<T: Copy>(&self, choices: &[T]) -> T {
         choices[usize::try_from(self.below(choices.len() as u64)).unwrap()]
     }
 
