@@ -7,6 +7,7 @@ mod document;
 mod domains;
 mod environments;
 mod imports;
+mod isolation;
 mod like_docker;
 mod mount_kinds;
 mod networks;
