@@ -289,7 +289,7 @@ fn about_place(rejected: &Rejected) -> ApiError {
             "take the volume out of its config and deploy, or `mill undeploy` the project",
         ),
         Rejected::VolumeReplicas { .. } => {
-            plain(Code::Conflict, "keep one replica, give each its own volume with `ephemeral=#true`, or share it on one node with `shared=#true`")
+            plain(Code::Conflict, "keep one replica, give each its own volume with `ephemeral=#true`, or share it on one node with `shared=#true`. In a Compose project, `mill up --scale` shares it")
                 .because("a persistent volume has one writer unless it is shared")
         }
         Rejected::VolumesApart { .. } => plain(

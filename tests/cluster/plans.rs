@@ -182,3 +182,25 @@ fn plan_names_the_files_that_an_earlier_cluster_has_left_in_the_place_of_a_volum
         assert!(!root.expect("plan", Exit::Ok).await.contains("earlier volume"));
     });
 }
+
+#[test]
+fn plan_names_start_first_for_a_website_with_files_and_that_order_can_be_deployed() {
+    run_test(async || {
+        let node = only_node().await;
+        let laptop = Client::remote(&node, &CreateToken::new(RoleName::Deployer)).await;
+        let write = |keys: &str| {
+            let web = "ports: ['8080:80'], volumes: ['uploads:/uploads'], healthcheck: {test: [CMD, 'true']}";
+            laptop.write(
+                "compose.yaml",
+                &format!("services: {{web: {{{keys}, {web}}}}}\nvolumes: {{uploads: {{}}}}"),
+            );
+        };
+        write("image: registry.test/web:v1");
+        laptop.expect("up", Exit::Ok).await;
+        write("image: registry.test/web:v2");
+        assert!(laptop.expect("plan", Exit::Ok).await.contains("order: start-first"));
+
+        write("image: registry.test/web:v2, deploy: {update_config: {order: start-first}}");
+        assert!(!laptop.expect("up", Exit::Ok).await.contains("offline"));
+    });
+}
