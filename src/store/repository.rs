@@ -138,6 +138,21 @@ impl Store {
         self.backend.put(F::TYPE, &self.encrypt(file)?).map_err(|error| self.backend.fatal(error))
     }
 
+    /// Fails if the repository has gone since it was opened. Files may then have been written to a bare mount point.
+    pub(crate) fn require_config(&self) -> RusticResult<()> {
+        for name in [CONFIG, CONFIG_COPY] {
+            if unless_gone(self.backend.files.read(name, None))
+                .map_err(|error| self.backend.fatal(error))?
+                .is_some()
+            {
+                return Ok(());
+            }
+        }
+        Err(self
+            .backend
+            .fatal(io::Error::other("the repository has disappeared; is its disk still mounted?")))
+    }
+
     /// Makes the config and its copy equal to the one that has opened the repository.
     pub(crate) fn repair_config(&self) -> RusticResult<()> {
         let config = self.backend.read_full(FileType::Config, &Id::default())?;

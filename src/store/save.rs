@@ -40,6 +40,7 @@ pub(crate) fn run(
         file.id = store.write(&file)?.into();
         saved.extend(snapshots::describe(&file));
     }
+    store.require_config()?;
     Ok(saved)
 }
 

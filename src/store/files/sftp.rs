@@ -75,11 +75,13 @@ impl Sftp {
         format!("{}/{path}", self.root.trim_end_matches('/'))
     }
 
-    /// Creates a directory and those above it, for their owner alone. Version 3 of the protocol has no code for "it exists".
-    async fn make_directory(&self, path: &str) -> io::Result<()> {
+    /// Creates a directory and those above it that are inside `within`, for their owner alone. Version 3 of the protocol has no code for "it exists".
+    async fn make_directory(&self, path: &str, within: &str) -> io::Result<()> {
         let mut missing = vec![];
         let mut rest = Some(path.trim_end_matches('/'));
-        while let Some(directory) = rest.filter(|directory| !directory.is_empty()) {
+        while let Some(directory) =
+            rest.filter(|directory| directory.len() > within.trim_end_matches('/').len())
+        {
             if self.session.try_exists(directory).await.map_err(to_io)? {
                 break;
             }
@@ -138,7 +140,7 @@ impl Files for Sftp {
     fn write(&self, path: &str, content: Bytes) -> io::Result<()> {
         self.runtime.block_on(async {
             if let Some((directory, _)) = path.rsplit_once('/') {
-                self.make_directory(&self.path(directory)).await?;
+                self.make_directory(&self.path(directory), &self.root).await?;
             }
             let path = self.path(path);
             let fresh = format!("{path}.new");
@@ -165,8 +167,10 @@ impl Files for Sftp {
     }
 
     fn create(&self) -> io::Result<()> {
-        self.runtime.block_on(self.make_directory(&self.root))?;
-        DIRECTORIES.iter().try_for_each(|name| self.runtime.block_on(self.make_directory(&self.path(name))))
+        self.runtime.block_on(self.make_directory(&self.root, ""))?;
+        DIRECTORIES
+            .iter()
+            .try_for_each(|name| self.runtime.block_on(self.make_directory(&self.path(name), &self.root)))
     }
 }
 

@@ -194,3 +194,26 @@ fn prune_leaves_young_packs_alone() {
     fs::write(snapshot, content).unwrap();
     restic(store.path(), &["check"]);
 }
+
+#[test]
+fn backup_fails_if_its_repository_disappears_meanwhile() {
+    for (is_sftp, leaves_mount_point) in [(false, false), (false, true), (true, false), (true, true)] {
+        let parent = tempfile::tempdir().unwrap();
+        let root = parent.path().join("store");
+        fs::create_dir(&root).unwrap();
+        let mut scene = Scene::new(root.to_str().unwrap(), is_sftp);
+
+        let (store, unmounted) = (root.clone(), parent.path().join("unmounted"));
+        let is_gone = AtomicBool::new(false);
+        scene.hook = Arc::new(move |request| {
+            if request.starts_with("write data") && !is_gone.swap(true, Ordering::SeqCst) {
+                fs::rename(&store, &unmounted).unwrap();
+                if leaves_mount_point {
+                    fs::create_dir(&store).unwrap();
+                }
+            }
+        });
+        assert!(scene.save_all(vec![scene.source(None)]).is_err(), "SFTP: {is_sftp}");
+        assert_eq!(root.exists(), leaves_mount_point);
+    }
+}
