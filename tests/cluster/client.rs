@@ -41,15 +41,20 @@ pub(super) fn run_test<T: Send>(test: impl AsyncFnOnce() -> T + Send) -> T {
 
 /// Returns the node of a new cluster that can run Compose projects.
 pub(super) async fn only_node() -> TestNode {
-    let cluster = TestCluster::of(1, 1);
-    cluster.machines[0].fakes.datapath.be_able();
-    // The fake runtime stamps exits with paused time, so that must carry the real date instead of the node's clock alone.
-    let clock = &cluster.machines[0].fakes.clock;
-    let date = clock.now().since(Timestamp(0));
-    clock.jump_back(date);
+    compose_nodes(1).await.remove(0)
+}
+
+pub(super) async fn compose_nodes(count: usize) -> Vec<TestNode> {
+    let cluster = TestCluster::of(count, 1);
+    // The fake runtime stamps exits with paused time, so that must carry the real date instead of the nodes' clocks alone.
+    let date = cluster.machines[0].fakes.clock.now().since(Timestamp(0));
+    for machine in &cluster.machines {
+        machine.fakes.datapath.be_able();
+        machine.fakes.clock.jump_back(date);
+    }
     tokio::time::advance(date).await;
 
-    cluster.form().await.machines.remove(0)
+    cluster.form().await.machines
 }
 
 /// A user's shell in a directory called `notes`.

@@ -11,7 +11,7 @@ use mill_model::limits::REPLACED_KEPT_FOR;
 use tempfile::TempDir;
 
 use super::backups::set_store;
-use super::client::{Client, only_node, run_test};
+use super::client::{Client, compose_nodes, only_node, run_test};
 use super::machine::TestNode;
 use super::{ms, until};
 
@@ -23,52 +23,66 @@ volumes: {data: {}}";
 
 const PATHS: [&str; 3] = ["/data", "/queue", "/uploads"];
 
-pub(super) struct Project {
-    pub(super) node: TestNode,
-    pub(super) laptop: Client,
-    pub(super) store: TempDir,
+struct Project {
+    node: TestNode,
+    other_nodes: Vec<TestNode>,
+    laptop: Client,
+    store: TempDir,
 }
 
 impl Project {
     /// Deploys a named volume, an anonymous one and a copied directory, and writes `first` to each.
-    pub(super) async fn deployed() -> Self {
-        let node = only_node().await;
-        let store = tempfile::tempdir().unwrap();
-        set_store(&node.api(), &store).await;
-        let laptop = Client::remote(&node, &CreateToken::new(RoleName::Admin)).await;
-        laptop.write("compose.yaml", COMPOSE);
-        laptop.write("uploads/rows", "developer");
-        let project = Self { node, laptop, store };
+    async fn deployed() -> Self {
+        let project = Self::on(vec![only_node().await]).await;
         project.run(&["up"]).await;
         project.write("first");
         project
     }
 
-    pub(super) async fn run(&self, lines: &[&str]) {
+    async fn on_two_nodes() -> Self {
+        Self::on(compose_nodes(2).await).await
+    }
+
+    async fn on(mut nodes: Vec<TestNode>) -> Self {
+        let node = nodes.remove(0);
+        let store = tempfile::tempdir().unwrap();
+        set_store(&node.api(), &store).await;
+        let laptop = Client::remote(&node, &CreateToken::new(RoleName::Admin)).await;
+        laptop.write("compose.yaml", COMPOSE);
+        laptop.write("uploads/rows", "developer");
+        Self { node, other_nodes: nodes, laptop, store }
+    }
+
+    fn nodes_of_volumes(&self) -> Vec<String> {
+        self.node.cluster().volumes.values().map(|volume| volume.node_name.to_string()).collect()
+    }
+
+    async fn run(&self, lines: &[&str]) {
         for line in lines {
             self.laptop.expect(line, Exit::Ok).await;
         }
     }
 
-    pub(super) fn edit(&self, from: &str, to: &str) {
+    fn edit(&self, from: &str, to: &str) {
         self.laptop.write("compose.yaml", &COMPOSE.replace(from, to));
     }
 
     fn file(&self, path: &str) -> Option<PathBuf> {
-        let running = self.node.fakes.containers.running();
-        let launches =
-            self.node.fakes.containers.started().into_iter().filter(|it| running.contains(&it.name));
+        let launches = [&self.node].into_iter().chain(&self.other_nodes).flat_map(|node| {
+            let running = node.fakes.containers.running();
+            node.fakes.containers.started().into_iter().filter(move |it| running.contains(&it.name))
+        });
         launches.flat_map(|it| it.mounts).find(|it| it.path == path).map(|it| it.source.join("rows"))
     }
 
-    pub(super) fn write(&self, text: &str) {
+    fn write(&self, text: &str) {
         for path in PATHS {
             fs::write(self.file(path).unwrap(), text).unwrap();
         }
     }
 
     /// Waits until the containers have these rows at [`PATHS`].
-    pub(super) async fn has(&self, expected: [&str; 3]) {
+    async fn has(&self, expected: [&str; 3]) {
         until("the containers have their rows", async || {
             let found =
                 PATHS.map(|path| self.file(path).map(|it| fs::read_to_string(it).unwrap_or_default()));
@@ -128,9 +142,7 @@ fn deploy_after_a_partial_revert_needs_consent() {
         assert!(text.contains("not reverted: notes/data;"), "{text}");
         project.is_refused_for(&["/data"]).await;
 
-        // A task creates the volume, but that isn't consent.
-        project.run(&["compose run -d db"]).await;
-        project.is_refused_for(&["/data"]).await;
+        assert!(project.laptop.expect("compose run -d db", Exit::Failed).await.contains("without its data"));
         project.run(&["up --yes", "up"]).await;
         project.has(["", "first", "first"]).await;
     });
@@ -145,7 +157,49 @@ fn deploy_after_a_partial_restore_needs_consent_and_the_rest_can_be_restored() {
         project.run(&["volume restore data"]).await;
         project.is_refused_for(&["/queue", "/uploads"]).await;
 
-        project.run(&["volume restore --all --yes", "up"]).await;
+        project.run(&["up db", "volume restore --all --yes", "up"]).await;
+        project.has(["first"; 3]).await;
+
+        // The recovery is over, so this starts fresh. The copy of a directory outlives `down --volumes`.
+        project.run(&["down --volumes --yes", "up"]).await;
+        project.has(["", "", "first"]).await;
+    });
+}
+
+#[test]
+fn restore_of_a_project_brings_the_deleted_member_of_a_set_to_the_node_of_the_others() {
+    run_test(async || {
+        let project = Project::on_two_nodes().await;
+        let compose = "services:
+  web: {image: registry.test/web:v1, volumes: ['./uploads:/uploads', 'media:/media'], x-mill: {node: node-2}}
+volumes: {media: {}}";
+        project.laptop.write("compose.yaml", compose);
+        project.run(&["up", "backup now", "down --volumes --yes", "volume restore --all --yes"]).await;
+        assert_eq!(project.nodes_of_volumes(), ["node-2"; 2]);
+
+        project.run(&["down --purge --yes", "volume restore --all --yes"]).await;
+        assert_eq!(project.nodes_of_volumes(), ["node-2"; 2]);
+    });
+}
+
+#[test]
+fn revert_of_a_project_moves_its_new_volumes_to_the_deleted_data() {
+    run_test(async || {
+        let project = Project::on_two_nodes().await;
+        project.run(&["up"]).await;
+        project.write("first");
+        let homes = project.nodes_of_volumes();
+        let other = if homes[1] == "node-1" { "node-2" } else { "node-1" };
+
+        project
+            .run(&[
+                "down --volumes --yes",
+                "up",
+                &format!("volume move data {other}"),
+                "volume revert --all --yes",
+            ])
+            .await;
+        assert_eq!(project.nodes_of_volumes(), homes);
         project.has(["first"; 3]).await;
     });
 }

@@ -19,7 +19,7 @@ use mill_model::{
 use super::data_origins;
 use super::deploys::images::{UnresolvedImage, check_registries, pin_task};
 use super::deploys::submit::{facts, prepare_run};
-use super::deploys::{grants, privileges, pushed_images};
+use super::deploys::{grants, partial_recovery, privileges, pushed_images};
 use super::secrets::shelf;
 use crate::caller::Caller;
 use crate::lookup;
@@ -71,6 +71,7 @@ async fn run(Call { server, caller, .. }: Call, request: RunRequest) -> Answer<T
     if server.cluster().level >= level::RUN_ACTIONS {
         spec.one_off = Some(OneOff { service: request.service, kept: request.kept });
     }
+    partial_recovery::check_run(&server, &caller, &config.name, &spec).await?;
     let input = request.stdin.then_some(request.tty);
     submit(&server, &caller, config.name, spec, input).await
 }

@@ -2,8 +2,8 @@
 
 use mill_api::transfers::{self, Transfer, TransferKind, TransferQuery, TransferRequest};
 use mill_api::{ApiError, Code};
-use mill_control::leader::coming_spec;
 use mill_control::leader::transfers::{VolumeGroup, choose_node, group_of, new_transfer, pass_over};
+use mill_control::leader::{DownNodes, coming_spec};
 use mill_fsm::transfer::{self as stored, TransferKind as Kind, TransferStep};
 use mill_fsm::{Cluster, DataCommand, DataRefusal, Rejected};
 use mill_model::backup::{SavedVolume, Snapshot};
@@ -246,9 +246,9 @@ fn target(
     let node_of = |id: &VolumeId| {
         cluster.volumes.get(id).map(|volume| volume.node).filter(|node| cluster.nodes.contains_key(node))
     };
-    let home = node_of(id).or_else(|| {
-        cluster.tied_volumes(id).iter().find_map(|name| node_of(&VolumeId::new(&id.project, name)))
-    });
+    let tied = cluster.tied_volumes(id);
+    let mut beside = volumes.keys().chain(&tied);
+    let home = node_of(id).or_else(|| beside.find_map(|name| node_of(&VolumeId::new(&id.project, name))));
     let conflict = |message: String, hint: String| Err(ApiError::new(Code::Conflict, message).hint(hint));
     match (kind, home.map(|node| (node, view.node_name(node)))) {
         (Kind::Verify { .. }, _) => {
@@ -288,13 +288,35 @@ fn target(
                     (!is_granted(node)).then(|| "lacks a label that the token requires".to_owned())
                 })
             };
-            choose_node(cluster, &down, (&id.project, volumes), veto).map_err(|reasons| {
-                ApiError::new(Code::Unplaceable, format!("no node is available for `{id}`"))
-                    .because(reasons)
-                    .hint("`mill nodes` shows what is free")
-            })
+            let preferred = earlier_nodes(cluster, id).filter(|_| matches!(kind, Kind::Restore { .. }));
+            choose_preferring(cluster, &down, (id, volumes), preferred, veto)
         }
     }
+}
+
+/// Lists the nodes for a volume that returns: the one that had it, to which its service may be pinned, and those with the
+/// project's other data.
+fn earlier_nodes<'a>(cluster: &'a Cluster, id: &'a VolumeId) -> impl Iterator<Item = NodeId> {
+    let others = cluster.volumes.iter().filter(|(other, it)| other.project == id.project && !it.is_deleted);
+    cluster.deletions.get(id).map(|it| it.node).into_iter().chain(others.map(|(_, it)| it.node))
+}
+
+fn choose_preferring(
+    cluster: &Cluster,
+    down: &DownNodes,
+    (id, volumes): (&VolumeId, &VolumeGroup),
+    mut preferred: impl Iterator<Item = NodeId>,
+    veto: impl Fn(NodeId) -> Option<String>,
+) -> Answer<NodeId> {
+    let group = (&id.project, volumes);
+    let only = |wanted| {
+        choose_node(cluster, down, group, |node| pass_over(node != wanted).or_else(|| veto(node))).ok()
+    };
+    preferred.find_map(only).map_or_else(|| choose_node(cluster, down, group, &veto), Ok).map_err(|reasons| {
+        ApiError::new(Code::Unplaceable, format!("no node is available for `{id}`"))
+            .because(reasons)
+            .hint("`mill nodes` shows what is free")
+    })
 }
 
 async fn get(call: Call, id: VolumeId, query: TransferQuery) -> Answer<Transfer> {

@@ -13,7 +13,7 @@ mod mount_access;
 mod mounts;
 pub(super) mod node_data;
 mod origin;
-mod partial_recovery;
+pub(crate) mod partial_recovery;
 mod preview_hosts;
 pub(super) mod privileges;
 mod production_paths;

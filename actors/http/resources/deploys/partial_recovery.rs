@@ -4,6 +4,7 @@
 //! After `down -v`, a deploy starts fresh, as in Docker. But once one volume is back, the user wants the old project.
 
 use mill_api::plan::{Warning, WarningCode};
+use mill_api::{ApiError, Code};
 use mill_control::backups::History;
 use mill_fsm::Cluster;
 use mill_fsm::volume::Volume;
@@ -11,7 +12,7 @@ use mill_model::backup::{SavedVolume, Snapshot};
 use mill_model::names::VolumeName;
 use mill_model::text::short_id;
 use mill_model::volume::{is_local_copy, is_same_directory};
-use mill_model::{ContainerSpec, ProjectSpec, VolumeId, WorkloadName};
+use mill_model::{ContainerSpec, ProjectName, ProjectSpec, TaskSpec, VolumeId, WorkloadName};
 use mill_views::plan::Notes;
 
 use crate::caller::Caller;
@@ -30,6 +31,23 @@ enum Storage<'a> {
     /// The name under which a node's directory is backed up.
     Directory(&'a VolumeName),
     Anonymous,
+}
+
+/// Refuses a one-off container that would get a new volume. It has no way to confirm that.
+pub(crate) async fn check_run(
+    server: &Server,
+    caller: &Caller,
+    project: &ProjectName,
+    task: &TaskSpec,
+) -> Result<(), ApiError> {
+    let mut task = task.clone();
+    // Those of a task are temporary.
+    task.container.options.anonymous_volumes.clear();
+    let alone = ProjectSpec { name: project.clone(), services: vec![], tasks: vec![task] };
+    let mut warnings = left_behind(server, caller, &alone).await.into_values().flatten();
+    let Some(warning) = warnings.find(|it| it.code == WarningCode::DataDetached) else { return Ok(()) };
+    let hint = format!("{}. `mill up --yes` continues without it", warning.hint.unwrap_or_default());
+    Err(ApiError::new(Code::DataAtRisk, warning.message).hint(hint))
 }
 
 /// Returns a warning for each such path.
@@ -52,16 +70,23 @@ pub(super) async fn left_behind(server: &Server, caller: &Caller, target: &Proje
         None => Ok(vec![]),
     };
     let history = History::new(&cluster, stored.as_deref().unwrap_or_default());
-    // The backup must be from the time in which the returned data was in use.
-    let is_contemporary = |backup: &&Snapshot| {
-        backup.volume().is_some_and(|saved| saved.id.project == target.name)
-            && returned.iter().any(|(_, it)| it.data_id() <= backup.at && Some(backup.at) < it.copied_at)
-    };
+    let last: Vec<&VolumeId> = cluster.last_deletions(&target.name).map(|(id, _)| id).collect();
 
     for path in fresh {
-        let mut saved = history.all_latest().filter(is_contemporary);
+        // The backup must be from the time in which the returned data was in use, and the path mustn't have had other data since.
+        let is_left_behind = |backup: &&Snapshot| {
+            backup.volume().is_some_and(|saved| saved.id.project == target.name)
+                && returned.iter().any(|(id, it)| {
+                    it.data_id() <= backup.at
+                        && Some(backup.at) < it.copied_at
+                        && !path.was_deployed_with(&cluster, id, it)
+                })
+        };
+        let mut saved = history.all_latest().filter(is_left_behind);
         let warning = if let Some(id) = deleted.iter().find(|id| path.was_deleted_as(&cluster, id)) {
-            path.warning(&format!("the deleted volume {id}"), &format!("mill volume revert {id}"))
+            let selection =
+                if last.contains(id) { format!("--all -p {}", id.project) } else { id.to_string() };
+            path.warning(&format!("the deleted volume {id}"), &format!("mill volume revert {selection}"))
         } else if let Some((backup, SavedVolume { id, .. })) =
             saved.find_map(|it| Some((it, it.volume().filter(|saved| path.was_saved_as(saved))?)))
         {
@@ -146,6 +171,21 @@ fn was_deployed(cluster: &Cluster, id: &VolumeId, volume: &Volume) -> bool {
 }
 
 impl FreshPath<'_> {
+    /// Returns true if a deploy has had this path since another volume has returned. The recovery was over then.
+    fn was_deployed_with(&self, cluster: &Cluster, id: &VolumeId, returned: &Volume) -> bool {
+        let Some(project) = cluster.projects.get(&id.project) else {
+            return was_deployed(cluster, id, returned);
+        };
+        let mut since = project
+            .history
+            .iter()
+            .filter(|past| Some(past.started_at) >= returned.copied_at && past.kind.has_new_config());
+        since.any(|past| {
+            let mut users = past.target.workloads().filter(|(name, ..)| *name == self.user);
+            users.any(|(_, container, _)| container.mount_paths().any(|path| path == self.path))
+        })
+    }
+
     fn was_deleted_as(&self, cluster: &Cluster, id: &VolumeId) -> bool {
         let owner = cluster.deletions.get(id).and_then(|deletion| deletion.owner.as_ref());
         self.had(&id.name, owner.map(|owner| (&owner.service, owner.path.as_str())))
