@@ -32,6 +32,12 @@ pub struct VolumeOwner {
     pub used_at: Timestamp,
 }
 
+impl VolumeOwner {
+    pub(crate) fn has_place_of(&self, other: &Self) -> bool {
+        self.service == other.service && self.slot == other.slot && self.path == other.path
+    }
+}
+
 /// The anonymous volumes of one replica.
 #[derive(Debug, Default)]
 pub struct Slot<'a> {
@@ -223,10 +229,25 @@ impl Cluster {
     fn slot_for(&self, alloc: &Alloc, container: &ContainerSpec) -> Slot<'_> {
         let free =
             self.slots(&alloc.workload, container).into_iter().find(|slot| slot.is_free_on(alloc.node));
-        free.unwrap_or_else(|| {
-            let highest = self.anonymous_volumes(&alloc.workload.project).map(|(.., owner)| owner.slot).max();
-            Slot { number: highest.map_or(0, |number| number.saturating_add(1)), ..Slot::default() }
-        })
+        free.unwrap_or_else(|| Slot { number: self.new_slot_number(alloc), ..Slot::default() })
+    }
+
+    /// Each service counts from 0. So after `down -v` its first replica has the same slot again, and a revert finds that.
+    fn new_slot_number(&self, alloc: &Alloc) -> u32 {
+        let Workload { project, name } = &alloc.workload;
+        let is_counted =
+            |owner: &VolumeOwner| self.level < SLOT_ORDER || owner.service == *name && !owner.path.is_empty();
+        let slots: Vec<_> = self.anonymous_volumes(project).filter(|(.., owner)| is_counted(owner)).collect();
+        let after = |highest: Option<u32>| highest.map_or(0, |number| number.saturating_add(1));
+
+        // A renewal may start its replicas in any order.
+        let withheld = slots.iter().filter(|(_, volume, _)| self.is_withheld(&alloc.workload, volume));
+        let by_index = withheld
+            .map(|(.., owner)| owner.slot)
+            .max()
+            .map(|old| after(Some(old)).saturating_add(alloc.index));
+        let unused = by_index.filter(|number| slots.iter().all(|(.., owner)| owner.slot != *number));
+        unused.unwrap_or_else(|| after(slots.iter().map(|(.., owner)| owner.slot).max()))
     }
 
     /// Returns a name such as `anon-db-data-1`, from the service and the last part of the path.

@@ -115,34 +115,47 @@ impl Cluster {
         self.note_change_to_save();
     }
 
-    /// Returns the use that a returning anonymous volume had. If another volume has taken its place, one of the two is outdated.
-    /// A revert asks for the earlier data, but the restore of a whole project also brings back volumes that it had replaced itself.
+    /// Returns the use that an anonymous volume has with the data of a transfer. If another volume has taken that data's place, one
+    /// of the two is outdated. A revert asks for the earlier data, but the restore of a whole project also brings back volumes that
+    /// the project had replaced itself.
     pub(crate) fn reclaim_place(
         &mut self,
         id: &VolumeId,
         transfer: &Transfer,
     ) -> Result<Option<VolumeOwner>, Rejected> {
+        let is_revert = transfer.kind == TransferKind::Import;
         let saved = transfer.origins.get(&id.name).and_then(|origin| origin.owner.clone());
-        let Some(mut owner) = saved.or_else(|| self.deletions.get(id)?.owner.clone()) else {
-            return Ok(None);
+        let present = self.volumes.get(id).map(|volume| volume.owner.clone());
+        let earlier = match &present {
+            Some(_) => saved.filter(|owner| is_revert && !owner.path.is_empty()),
+            None => saved.or_else(|| self.deletions.get(id)?.owner.clone()),
         };
-        let successor = self.anonymous_volumes(&id.project).find(|(.., other)| {
-            other.service == owner.service && other.slot == owner.slot && other.path == owner.path
-        });
-        if let Some((successor, _, other)) = successor {
-            if self.level < DATA_ORIGINS {
-                return Ok(None);
-            }
-            if transfer.kind != TransferKind::Import && owner.used_at < other.used_at {
-                return Ok(Some(VolumeOwner { path: String::new(), ..owner }));
-            }
-            owner.used_at = owner.used_at.max(other.used_at);
-            let successor = successor.clone();
-            let users: Vec<AllocId> =
-                self.volume_users(&successor).map(|(user, _)| user.id.clone()).collect();
-            self.stop_allocs(&users, StopReason::Replaced)?;
-            self.mark_as_outdated(&successor);
+        let present = present.flatten();
+        let Some(mut owner) = earlier else { return Ok(present) };
+
+        let successor = self
+            .anonymous_volumes(&id.project)
+            .find(|(other, _, it)| *other != id && it.has_place_of(&owner));
+        let Some((successor, _, other)) = successor else {
+            let mut returning = transfer.origins.values().filter_map(|origin| origin.owner.as_ref());
+            let stays = |present: &VolumeOwner| {
+                !present.path.is_empty()
+                    && !returning.any(|it| it.has_place_of(present) && !it.has_place_of(&owner))
+            };
+            return Ok(Some(present.filter(stays).unwrap_or(owner)));
+        };
+        if self.level < DATA_ORIGINS {
+            return Ok(None);
         }
+        if !is_revert && owner.used_at < other.used_at {
+            return Ok(Some(VolumeOwner { path: String::new(), ..owner }));
+        }
+
+        let users: Vec<AllocId> = self.volume_users(successor).map(|(user, _)| user.id.clone()).collect();
+        owner.used_at = if users.is_empty() { owner.used_at.max(other.used_at) } else { self.time };
+        let successor = successor.clone();
+        self.stop_allocs(&users, StopReason::Replaced)?;
+        self.mark_as_outdated(&successor);
         Ok(Some(owner))
     }
 

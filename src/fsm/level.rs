@@ -280,7 +280,7 @@ pub const PROJECT_SHARING: u32 = 28;
 /// The first level at which only a release displaces a release from a history.
 pub const KEPT_RELEASES: u32 = 28;
 
-/// The first level at which the slots that one deploy frees count as used at the same time.
+/// The first level at which each service numbers its own slots, and those that one deploy frees count as used at the same time.
 pub const SLOT_ORDER: u32 = 28;
 
 /// The first level at which data keeps its identity through reverts and restores, and a copy names its source.

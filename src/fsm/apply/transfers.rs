@@ -207,6 +207,7 @@ impl Cluster {
         let mut new = Volume {
             copied_at: Some(transfer.stamp()),
             presence: self.recordable(Presence::Present),
+            owner: self.reclaim_place(&id, transfer)?,
             ..self.created(transfer.to, size)?
         };
         if let Some(old) = self.volumes.get(&id).cloned() {
@@ -220,12 +221,10 @@ impl Cluster {
             if let Some(source) = old.directory.as_ref().filter(|_| old.node_name != new.node_name) {
                 self.follow_directory(&id.project, source, &old.node_name, &new.node_name);
             }
-            (new.owner, new.directory) = (old.owner, old.directory);
+            new.directory = old.directory;
             (new.created_at, new.backups, new.disk) = (old.created_at, old.backups, old.disk);
             (new.data_created_at, new.copied_from, new.clean_task) =
                 (old.data_created_at, old.copied_from, old.clean_task);
-        } else {
-            new.owner = self.reclaim_place(&id, transfer)?;
         }
         if let Some(origin) = transfer.origins.get(&id.name) {
             new.set_origin(origin);

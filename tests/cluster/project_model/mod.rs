@@ -19,6 +19,7 @@ mod world;
 use std::ops::Range;
 
 use self::checks::{Checker, Violation};
+use self::data_model::Up;
 use self::steps::{Command, Edit, Environment, Fault, Flaw, Service, Step, Storage, User, Verb};
 use self::world::{Rewrite, World};
 use super::client::run_test;
@@ -45,6 +46,29 @@ fn data_survives_scaling_and_returns_with_reverts_and_restores() {
         eprintln!("seed {seed}");
         run_test(async || data_checks::run(&data_model::draw(seed)).await);
     }
+}
+
+#[test]
+fn renewed_volumes_keep_the_order_of_their_replicas_and_a_revert_finds_their_places() {
+    use data_model::Step::{DownWithVolumes, Revert};
+    let up = |replicas, renews| {
+        data_model::Step::Up(Up { replicas, renews, password: 1, crashes: false, consents: false })
+    };
+    // The last deploys reuse the names of deleted volumes for other replicas.
+    let steps = [
+        up(1, false),
+        up(3, true),
+        up(1, false),
+        up(1, true),
+        up(3, false),
+        up(1, false),
+        Revert(None),
+        up(1, true),
+        DownWithVolumes,
+        up(1, false),
+        Revert(None),
+    ];
+    run_test(async || data_checks::run(&steps).await);
 }
 
 #[test]
