@@ -183,7 +183,7 @@ fn boot_without_the_disk(machine: &Machine, hosts: &mut Hosts) -> Result<(), Fai
     host.run(&format!("mount --bind {} {}", disk.display(), volumes.display())).map(drop)
 }
 
-pub(super) fn waits_for_data(mill: &Mill, service: &str) -> Result<(), Failed> {
+fn waits_for_data(mill: &Mill, service: &str) -> Result<(), Failed> {
     until("the missing data is reported", SETTLES_WITHIN, || {
         mill.run(&["why", service]).map(|why| PollResult::at(why.out.contains("is missing"), why))
     })?;

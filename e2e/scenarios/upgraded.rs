@@ -70,9 +70,16 @@ fn with_volume(machine: &Machine, older: &Path) -> Result<(), Failed> {
     fs::rename(&directory, &disk).or_fail("the disk's loss")?;
 
     upgraded(&mut hosts, machine.mill.binary())?;
-    mill.ok(&["deploy", "--detach", "-f", "blog.yaml"])?;
-    super::own_data::waits_for_data(&mill, "blog/db")?;
+    until("the plan finds the data missing", SETTLES_WITHIN, || {
+        let plan = mill.run(&["plan", "-f", "blog.yaml"])?;
+        Ok(PollResult::at(plan.err.contains("blog/data on node-") && plan.err.contains("is missing"), plan))
+    })?;
+    expect(!directory.join("data").exists(), "no empty volume takes its place", ())?;
     fs::rename(&disk, &directory).or_fail("the disk's return")?;
+    until("the deploy is accepted", SETTLES_WITHIN, || {
+        let deploy = mill.run(&["deploy", "--detach", "-f", "blog.yaml"])?;
+        Ok(PollResult::at(!deploy.err.contains("is missing"), deploy))
+    })?;
     until("the service has its data", SETTLES_WITHIN, || {
         let note = mill.run(&["exec", "blog/db", "--", "/bin/sh", "-c", "cat /data/note"])?;
         Ok(PollResult::at(note.out == "kept\n", note))

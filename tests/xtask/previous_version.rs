@@ -11,11 +11,11 @@ pub(crate) const RELEASES: [&str; 4] = ["d4583ba", "2a6a27c", "071faa5", "570e75
 
 /// The log level with which the upgrade scenarios last passed. With any other level, `cargo xtask ci` builds the releases and
 /// runs the scenarios. Update it afterwards, which saves a new machine those builds.
-const TESTED_LEVEL: u32 = 27;
+const TESTED_LEVEL: u32 = 28;
 
 /// The same for the wire schema, as `git rev-parse --short=12 HEAD:protos/mill` prints it. With any other, CI runs
 /// the upgrade from the newest release.
-const TESTED_SCHEMA: &str = "3f6bccad0367";
+const TESTED_SCHEMA: &str = "4b98fe8da226";
 
 const SCHEMA: &str = "protos/mill";
 
