@@ -28,6 +28,7 @@ use strum::IntoStaticStr;
 use tokio::time::Instant;
 
 pub use confirmations::Confirmations;
+pub use presence::open_data;
 pub(crate) use presence::require_data;
 pub use progress::{VolumeProgress, VolumeTrouble};
 pub(crate) use service::Connection;

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use mill_drivers::volumes::{VolumeError, Volumes};
+use mill_drivers::volumes::{MountedVolume, VolumeError, Volumes};
 use mill_fsm::Cluster;
 use mill_model::VolumeId;
 
@@ -18,4 +18,15 @@ pub(crate) async fn require_data(
     }
     let found = volumes.inspect(id, volume.stamp(), volume.directory.as_ref().map(PathBuf::from)).await?;
     if cluster.lacks_data(id, found) { Err(VolumeError::Missing) } else { Ok(()) }
+}
+
+/// Mounts the present data of one of this node's volumes, to read it.
+pub async fn open_data(
+    volumes: &dyn Volumes,
+    cluster: &Cluster,
+    id: &VolumeId,
+) -> Result<MountedVolume, VolumeError> {
+    require_data(volumes, cluster, id).await?;
+    let volume = cluster.volumes.get(id).filter(|volume| !volume.is_deleted).ok_or(VolumeError::NoData)?;
+    volumes.open(id, volume.stamp()).await
 }

@@ -91,6 +91,9 @@ pub struct Alloc {
     /// Present for a container of `compose run`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub one_off: Option<OneOff>,
+    /// The first alloc of its container, if this one continues that container after a restart or a stop.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub continues: Option<AllocId>,
 }
 
 /// Kind of a workload: services run for ever, tasks run to their end.

@@ -188,6 +188,7 @@ pub(crate) fn allocs() -> Vec<Alloc> {
         used: None,
         pulling: None,
         one_off: None,
+        continues: None,
     };
     let number = |n: u16| std::num::NonZeroU16::new(n).unwrap();
     let http = Port { name: Some("http".parse().unwrap()), number: number(3000), protocol: Protocol::Tcp };

@@ -9,7 +9,7 @@ use std::time::Duration;
 use mill_fsm::{Alloc, Cluster, Runnable};
 use mill_model::ingress::{IngressPath, IngressPort, IngressTable, SealedCertificate, SealedSecret};
 use mill_model::ports::Protocol;
-use mill_model::route::{ForwardAuth, PublishedPort};
+use mill_model::route::{ANY_HOST, ForwardAuth, PublishedPort};
 use mill_model::spec::Route;
 use mill_model::{AllocId, ProjectName, ServiceSpec, Workload};
 
@@ -36,7 +36,9 @@ pub fn table(cluster: &Cluster, rotation: &Rotation) -> IngressTable {
         ..IngressTable::default()
     };
     for (service, spec) in cluster.served_services() {
-        for route in &spec.routes {
+        let is_closed = cluster.has_closed_ports(&service);
+        // A route for any host stands for a published port 80.
+        for route in spec.routes.iter().filter(|route| !is_closed || route.host != ANY_HOST) {
             let host = table.hosts.entry(route.host.clone()).or_default();
             host.certificate = certificates.shown(&route.host).map(|(name, issued)| SealedCertificate {
                 name: name.to_owned(),
@@ -48,6 +50,10 @@ pub fn table(cluster: &Cluster, rotation: &Rotation) -> IngressTable {
                 .entry(route.path.clone())
                 .or_insert_with(|| path(cluster, rotation, &service, spec, route));
         }
+        if is_closed {
+            continue;
+        }
+
         for range in spec.listen.iter().filter(|published| published.count.is_some()) {
             let replicas: Vec<_> = rotation
                 .replicas_for_clients(cluster, &service)

@@ -46,6 +46,13 @@ impl Cluster {
         services
     }
 
+    /// Returns true if a user has stopped a service and its last replica has ended. Its ports are closed then, as under Docker.
+    pub fn has_closed_ports(&self, workload: &Workload) -> bool {
+        let service = self.projects.get(&workload.project).and_then(|it| it.services.get(&workload.name));
+        service.is_some_and(|service| service.is_stopped)
+            && self.allocs_of(workload).all(|alloc| !alloc.is_live())
+    }
+
     /// The routes that are served, with their services.
     pub fn routes(&self) -> Vec<(Workload, &Route)> {
         let services = self.served_services().into_iter();

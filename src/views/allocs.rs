@@ -64,6 +64,7 @@ pub fn alloc(view: &View<'_>, alloc: &mill_fsm::Alloc) -> Alloc {
         deploy: alloc.deploy,
         used: view.used(alloc),
         pulling: view.pulling(alloc),
+        continues: alloc.layer_of.clone(),
         one_off: match view.cluster.runnables.get(&alloc.version.hash) {
             Some(Runnable::Task(spec)) => spec.one_off.clone(),
             _ => None,

@@ -52,7 +52,10 @@ async fn list(Call { server, caller, cluster, .. }: Call, project: ProjectName) 
 fn ports_of(cluster: &Cluster, project: &ProjectName) -> WantedPorts {
     let tcp = |number| Some(NodePort { number: NonZeroU16::new(number)?, protocol: Protocol::Tcp });
     let mut ports = WantedPorts::new();
-    for (_, spec) in cluster.served_services().iter().filter(|(service, _)| service.project == *project) {
+    for (service, spec) in cluster.served_services() {
+        if service.project != *project || cluster.has_closed_ports(&service) {
+            continue;
+        }
         for published in &spec.listen {
             // The websites' sockets are open on all addresses.
             let is_web = [tcp(80), tcp(443)].contains(&Some(published.at));

@@ -9,19 +9,15 @@ use axum::extract::Request;
 use axum::extract::ws::{Message, WebSocket};
 use axum::response::Response;
 use mill_api::archives::{self, ArchiveTold, CopyQuery, PROTOCOL};
-
 use mill_api::{ApiError, Code};
-use mill_drivers::tree::{self, Ownership, TreeWriter, archive};
-
+use mill_drivers::tree::{self, Ownership, TreeWriter, Walk, archive};
 use mill_drivers::{error_chain, off_thread};
-
-use mill_fsm::Command;
-
+use mill_fsm::{Alloc, Cluster, Command};
 use mill_model::{Bytes, ContainerName};
-
 use tokio::time::timeout;
 
 use super::exec::{accept, close_with};
+use super::{exited_files, replica};
 use crate::caller::Caller;
 use crate::resources::data_origins;
 use crate::router::{Answer, Call, Router};
@@ -36,10 +32,13 @@ async fn copy(
     name: String,
     query: CopyQuery,
 ) -> Answer<Response> {
-    let (request, alloc) = (
-        Request::from_parts(head, axum::body::Body::empty()),
-        super::replica::only(&server, &cluster, &name)?,
-    );
+    let request = Request::from_parts(head, axum::body::Body::empty());
+    let (alloc, is_running) = match replica::only(&server, &cluster, &name) {
+        Err(error) if error.code == Code::Conflict && !query.upload => {
+            (replica::exited(&server, &cluster, &name).ok_or(error)?, false)
+        }
+        running => (running?, true),
+    };
     caller.may_deploy(&alloc.workload.project)?;
     data_origins::check_access(&cluster, &caller, &alloc.workload.project)?;
     if server.is_elsewhere(&cluster, alloc) && !caller.is_passed_on {
@@ -49,15 +48,31 @@ async fn copy(
     let container = ContainerName { alloc: alloc.id.clone(), incarnation: alloc.status.incarnation };
     let direction = if query.upload { "to" } else { "from" };
     server.propose(&caller.doing(&format!("{direction} {}", query.path)), Command::AuditOnly).await?;
+    let alloc = std::sync::Arc::clone(alloc);
     Ok(upgrade.on_upgrade(async move |mut socket| {
-        let copied = while_allowed(&server, caller, copy_files(&server, &mut socket, &container, query)).await.and_then(|copied| {
-            copied.map_err(|error| {
-                let code = if error.kind() == io::ErrorKind::NotFound { Code::NotFound } else { Code::Conflict };
-                ApiError::new(code, format!("the files can't be copied {direction} {}", container.alloc))
-                    .because(error.to_string())
-                    .hint(format!("paths begin at the container's `/`; `mill exec {} -- ls -l PATH` shows what is there", container.alloc))
-            })
-        });
+        let work = async {
+            if is_running {
+                copy_files(&server, &mut socket, &container, query).await
+            } else {
+                copy_from_exited(&server, &mut socket, &cluster, &alloc, &query).await
+            }
+        };
+        let explain = |error: io::Error| {
+            let code = if error.kind() == io::ErrorKind::NotFound { Code::NotFound } else { Code::Conflict };
+            let hint = if is_running {
+                format!(
+                    "paths begin at the container's `/`; `mill exec {} -- ls -l PATH` shows what is there",
+                    alloc.id
+                )
+            } else {
+                "paths begin at the container's `/`; copy each volume on its own, or start the service"
+                    .to_owned()
+            };
+            ApiError::new(code, format!("the files can't be copied {direction} {}", alloc.id))
+                .because(error.to_string())
+                .hint(hint)
+        };
+        let copied = while_allowed(&server, caller, work).await.and_then(|copied| copied.map_err(explain));
         finish(&server, socket, copied).await;
         drop(permit);
     }))
@@ -78,13 +93,7 @@ async fn copy_files(
         .map_err(|error| io::Error::other(error_chain(&error)))?;
     let path = Path::new("/").join(&query.path);
     if !query.upload {
-        let (mut parts, mut bytes) =
-            (archive::pack(off_thread(move || tree::source(&root, &path)).await??), 0);
-        while let Some(part) = parts.recv().await.transpose()? {
-            bytes += part.len() as u64;
-            socket.send(Message::Binary(part)).await.map_err(io::Error::other)?;
-        }
-        return Ok(bytes);
+        return send(socket, off_thread(move || tree::source(&root, &path)).await??).await;
     }
     let (directory, rename) = off_thread(move || tree::destination(&root, &path, query.contents)).await??;
     let owner = directory.metadata()?;
@@ -96,6 +105,29 @@ async fn copy_files(
     let done = AtomicU64::new(0);
     receive(server, socket, (TreeWriter::new(directory, ownership).keeping_root(), rename), &done).await?;
     Ok(done.into_inner())
+}
+
+async fn copy_from_exited(
+    server: &Server,
+    socket: &mut WebSocket,
+    cluster: &Cluster,
+    alloc: &Alloc,
+    query: &CopyQuery,
+) -> io::Result<u64> {
+    let (walk, _mounted) =
+        exited_files::source(server, cluster, alloc, Path::new("/").join(&query.path)).await?;
+    send(socket, walk).await
+}
+
+/// Sends a tree as an archive, and returns its length.
+pub(super) async fn send(socket: &mut WebSocket, walk: Walk) -> io::Result<u64> {
+    let mut parts = archive::pack(walk);
+    let mut bytes = 0;
+    while let Some(part) = parts.recv().await.transpose()? {
+        bytes += part.len() as u64;
+        socket.send(Message::Binary(part)).await.map_err(io::Error::other)?;
+    }
+    Ok(bytes)
 }
 
 /// Unpacks what the client sends. A client that leaves, or is silent, cuts the archive off.

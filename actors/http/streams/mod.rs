@@ -10,6 +10,7 @@ pub(super) mod archives;
 mod elsewhere;
 pub(super) mod events;
 pub(super) mod exec;
+mod exited_files;
 pub(super) mod forward;
 pub(super) mod imports;
 mod log_selection;

@@ -42,6 +42,24 @@ pub(super) fn any<'a>(
     Ok(others.into_iter().fold(first, |best, alloc| if rank(alloc) < rank(best) { alloc } else { best }))
 }
 
+/// Finds a replica for a name whose container has exited or was stopped, and whose node keeps its files.
+pub(super) fn exited<'a>(server: &Server, cluster: &'a Cluster, name: &str) -> Option<&'a Arc<Alloc>> {
+    let containers =
+        NameIndex { projects: vec![], nodes: vec![], deploys: vec![], ..server.view(cluster).known() };
+    let allocs: Vec<_> = match containers.resolve(name).ok()? {
+        Target::Alloc(id) => cluster.allocs.get(&id).into_iter().collect(),
+        Target::Workload(workload) => cluster.allocs_of(&workload).collect(),
+        Target::Project(_) | Target::Node(_) | Target::Deploy(_) => vec![],
+    };
+    let has_files = |alloc: &&Arc<Alloc>| {
+        let phase = alloc.status.phase;
+        !alloc.is_task
+            && (matches!(phase, Phase::Completed | Phase::Waiting)
+                || phase.is_terminal() && alloc.is_layer_retained)
+    };
+    allocs.into_iter().filter(has_files).min_by_key(|alloc| alloc.index)
+}
+
 /// The meaning of a name, with the first of its allocs that run and all others.
 type Running<'a> = (Target, &'a Arc<Alloc>, Vec<&'a Arc<Alloc>>);
 

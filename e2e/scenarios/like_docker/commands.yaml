@@ -20,7 +20,7 @@ services:
     stop_signal: SIGKILL
   tests:
     <<: *base
-    command: [sh, -c, "echo 1 failure; exit 7"]
+    command: [sh, -c, "echo 1 failure | tee /report; exit 7"]
     profiles: [test]
 
 volumes:

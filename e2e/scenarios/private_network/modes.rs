@@ -1,6 +1,7 @@
 //! Sidecars, host mode, a range of ports and a port on one address work on three nodes.
 
 use std::net::{SocketAddr, UdpSocket};
+use std::process::Command;
 use std::time::Duration;
 
 use super::Cluster;
@@ -28,6 +29,7 @@ fn run(machine: &mut Machine) -> Result<(), Failed> {
     cluster.up("v1")?;
     sidecars_share_the_network(&cluster).or_fail("sidecars")?;
     host_mode_has_the_nodes_ports(&cluster).or_fail("host mode")?;
+    routed_packets_reach_services(&cluster).or_fail("routed packets")?;
     ports_are_forwarded_from_inside(&cluster).or_fail("mill port-forward")?;
     pairs_are_updated_without_a_failed_request(&cluster).or_fail("an update")?;
     sidecars_follow_a_restarted_owner(&mut cluster).or_fail("a killed owner")?;
@@ -70,6 +72,35 @@ fn host_mode_has_the_nodes_ports(cluster: &Cluster) -> Result<(), Failed> {
     cluster.expect("media/hub", "wget -qO- http://vpn:8080/version", "v1")?;
     // Its successor needs the same port.
     cluster.first().mill.ok(&["restart", "media/hub"]).map(drop)
+}
+
+/// A process of the machine passes no socket hook in a container's network, like the clients of a VPN server.
+fn routed_packets_reach_services(cluster: &Cluster) -> Result<(), Failed> {
+    let services = cluster.first().mill.json(&["services"])?;
+    let address_of = |name: &str| {
+        let mut all = services.as_array().into_iter().flatten();
+        all.find(|it| it.to_string().contains(&format!("\"{name}\""))).or_fail(name)?.text("/address")
+    };
+    let request =
+        format!("for n in 1 2 3 4 5 6; do curl -sm 5 http://{}:8080/version; done", address_of("vpn")?);
+    let datagram =
+        format!("exec 3<>/dev/udp/{}/20999; printf who >&3; timeout 5 head -c 4 <&3", address_of("turn")?);
+
+    for (app, script, expected, count) in [("udp-echo", request, "v1", 6), ("sleeper", datagram, "172.", 1)] {
+        let pids = processes::apps(app);
+        expect(!pids.is_empty(), "the client's container runs", app)?;
+        for pid in pids {
+            let mut shell = Command::new("nsenter");
+            let output = shell
+                .arg(format!("--net=/proc/{pid}/ns/net"))
+                .args(["bash", "-c", &script])
+                .output()
+                .or_fail("nsenter")?;
+            let answers = String::from_utf8_lossy(&output.stdout).matches(expected).count();
+            expect(answers == count, &format!("`{script}` is answered"), &output)?;
+        }
+    }
+    Ok(())
 }
 
 fn ports_are_forwarded_from_inside(cluster: &Cluster) -> Result<(), Failed> {

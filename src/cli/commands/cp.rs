@@ -9,11 +9,12 @@ use crate::invocation::Invocation;
 use crate::name_args::ProjectOption;
 use crate::ui::Ui;
 
-/// Copy files between a running container and this machine
+/// Copy files between a container and this machine
 ///
 /// One argument is `SERVICE:PATH` or `ALLOC:PATH`; the path may be inside a volume. The other is a local path, or `-`
 /// for a tar archive on stdin or stdout. If the destination is an existing directory, the source is copied into it. End
 /// the source with `/.` to copy only its contents. No tools are required in the image.
+/// Files can also be copied from a Compose service that has exited or was stopped.
 #[derive(Debug, Args)]
 pub(crate) struct CpArgs {
     #[command(flatten)]

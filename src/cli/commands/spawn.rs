@@ -67,7 +67,8 @@ async fn spawn(
     invocation: &Invocation,
     args: &SpawnArgs,
 ) -> Result<(), CliError> {
-    let Workload { project, name } = find(api, &args.project.prefix(invocation, &args.name)?).await?;
+    let Workload { project, name } =
+        find(api, &args.project.qualify(api, invocation, &args.name).await?).await?;
     let request = SpawnRequest {
         project: Some(project),
         task: Some(name),

@@ -44,6 +44,12 @@ pub(super) fn explicit(
 ) -> Result<Vec<MountGrant>, CliError> {
     let grant = |value: &String| {
         let (service, path) = value.split_once('=').unwrap_or_default();
+        // The conversion mounts the socket by its path without links.
+        let path = if path == "/var/run/docker.sock" && mounts(spec).all(|(_, source)| source != path) {
+            "/run/docker.sock"
+        } else {
+            path
+        };
         // On Windows, a node's path would get the current drive.
         let path =
             if path.starts_with('/') { path.into() } else { std::path::absolute(path).unwrap_or_default() };
@@ -181,5 +187,15 @@ mod tests {
         assert_eq!(granted, [at("new/data")]);
         assert_eq!(explicit(&spec, &[format!("web={}", at("link"))], true).unwrap()[0].resolved, "/etc");
         assert!(explicit(&spec, &["db=/srv".to_owned()], true).is_err());
+    }
+
+    #[test]
+    fn dockers_socket_is_granted_by_either_of_its_paths() {
+        let mut web = ServiceSpec::new("web".parse().unwrap(), "r.test/web".parse().unwrap());
+        web.container.options.mounts = vec![NodeMount::new("/run/docker.sock".to_owned(), "/a", true)];
+        let spec = ProjectSpec { name: "shop".parse().unwrap(), services: vec![web], tasks: vec![] };
+        for value in ["web=/var/run/docker.sock", "web=/run/docker.sock"] {
+            assert_eq!(explicit(&spec, &[value.to_owned()], false).unwrap()[0].source, "/run/docker.sock");
+        }
     }
 }

@@ -13,7 +13,7 @@ use mill_model::hostname::hostname;
 use mill_model::{NodeId, ProjectName, ServiceSpec, Workload};
 
 use super::service_name;
-use crate::networks::Memberships;
+use crate::networks::{Memberships, NetworkId};
 use crate::rotation::Rotation;
 
 /// Adds the containers of a node, and the names of their networks.
@@ -48,7 +48,7 @@ pub fn add_clients(table: &mut DnsTable, cluster: &Cluster, rotation: &Rotation,
                     }
                 };
                 let listed = members().filter(|(member, _)| is_listed(member));
-                table.networks.entry(key.clone()).or_insert_with(|| names.of_network(listed));
+                table.networks.entry(key.clone()).or_insert_with(|| names.of_network(network, listed));
                 scopes.push((tier, !network.is_of(project), key));
             }
         }
@@ -124,6 +124,7 @@ struct Names<'a> {
 impl Names<'_> {
     fn of_network<'m>(
         &self,
+        network: &NetworkId,
         members: impl Iterator<Item = (&'m Workload, &'m BTreeSet<&'m str>)>,
     ) -> Records {
         let mut records = Records::new();
@@ -141,7 +142,25 @@ impl Names<'_> {
         }
         // A service's name counts before the same host name.
         hosts.extend(records);
-        hosts
+
+        let suffix = self.docker_name(network);
+        let mut all: Records =
+            hosts.iter().map(|(name, found)| (format!("{name}.{suffix}"), found.clone())).collect();
+        all.extend(hosts);
+        all
+    }
+
+    /// Returns the name that Docker gives a network. Each name of a member also resolves with it as a suffix.
+    fn docker_name(&self, network: &NetworkId) -> String {
+        let name = match network {
+            NetworkId::Shared(name) => name.clone(),
+            NetworkId::Project(project, name) => {
+                let spelling =
+                    self.cluster.origins.get(project).map_or(project.as_str(), |origin| &origin.name);
+                format!("{spelling}_{name}")
+            }
+        };
+        name.to_lowercase()
     }
 
     fn of_service(&self, workload: &Workload) -> Vec<String> {
@@ -313,6 +332,9 @@ mod tests {
             (web[0], "db", Some(service("blog/db"))),
             (api[0], "db.example.com", Some(service("shop/db"))),
             (web[0], "db.example.com", None),
+            (api[0], "db.shop_back", Some(service("shop/db"))),
+            (api[0], "db.proxy", Some(service("blog/db"))),
+            (web[0], "db.shop_back", None),
             (db[0], "web", None),
             (api[0], "primary", Some(db.clone())),
             (db[0], "shop-api-2", Some(vec![api[1]])),

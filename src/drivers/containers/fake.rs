@@ -2,6 +2,7 @@
 
 mod echo;
 mod ending;
+mod faults;
 mod freezer;
 mod script;
 
@@ -21,7 +22,7 @@ use super::{
     ContainerError, ContainerInfo, Containers, ExecControl, ExecHandle, ExecOutcome, ExecOverrides,
     ExecRequest, ExecSession, Exit, Launch, Running, Signal, StartError, State, Usage,
 };
-use crate::cgroups::{Oom, OomKills};
+use crate::cgroups::OomKills;
 use crate::containerd::RuntimeError;
 use crate::datapath::Mapping;
 
@@ -97,74 +98,6 @@ impl Default for FakeContainers {
 }
 
 impl FakeContainers {
-    /// Sets the behavior of containers of this image repository (`library/web`) that are started from now on.
-    pub fn script(&self, repository: &str, script: Script) {
-        self.state().scripts.insert(repository.to_owned(), script);
-    }
-
-    /// The next start fails so; several are used up in order.
-    pub fn fail_next_start(&self, error: StartError) {
-        self.state().start_failures.push(error);
-    }
-
-    /// Each call takes this long.
-    pub fn slow_down(&self, each: Duration) {
-        self.state().slow = each;
-    }
-
-    /// Each start takes so many seconds of a processor that all of them share.
-    pub fn make_starts_work(&self, seconds: u32) {
-        self.state().work = seconds;
-    }
-
-    /// The machine is started again: nothing that ran is left.
-    pub fn reboot(&self) {
-        let mut state = self.state();
-        state.boots += 1;
-        state.containers.clear();
-        drop(state);
-        self.changed();
-    }
-
-    /// The runtime is out of reach until [`Self::repair`]; what runs goes on.
-    pub fn break_down(&self) {
-        self.state().broken = true;
-        self.changed();
-    }
-
-    /// The runtime is back.
-    pub fn repair(&self) {
-        self.state().broken = false;
-        self.changed();
-    }
-
-    /// A container ends now with this code, 128 + n for signal n.
-    pub fn end(&self, name: &ContainerName, code: u8) {
-        if let Some(fake) = self.state().containers.get_mut(name) {
-            fake.ends = Some((Instant::now(), code));
-        }
-        self.changed();
-    }
-
-    /// The kernel kills another process in a container because it reached its memory ceiling.
-    pub fn kill_for_memory(&self, name: &ContainerName) {
-        if let Some(fake) = self.state().containers.get_mut(name) {
-            let count = fake.oom.map_or(0, |kills| kills.count) + 1;
-            fake.oom = Some(OomKills { count, whose: Oom::Ceiling });
-        }
-    }
-
-    /// A container vanishes behind Mill's back.
-    pub fn forget(&self, name: &ContainerName) {
-        self.state().containers.remove(name);
-        self.changed();
-    }
-
-    /// A lie: `list` doesn't show this container though it is there.
-    pub fn hide(&self, name: &ContainerName) {
-        self.state().hidden.insert(name.clone());
-    }
-
     /// Names of those that run now.
     pub fn running(&self) -> BTreeSet<ContainerName> {
         let state = self.state();
@@ -364,6 +297,15 @@ impl Containers for FakeContainers {
     async fn open_root(&self, name: &ContainerName) -> Result<File, ContainerError> {
         let root = self.live(name, |fake| File::open(&fake.launch.mounts.first()?.source).ok())?;
         root.ok_or_else(|| ContainerError::NotFound { name: name.clone() })
+    }
+
+    /// Images have no files here.
+    async fn open_layer(
+        &self,
+        image: &mill_model::ImageRef,
+        layer: &std::path::Path,
+    ) -> Result<File, StartError> {
+        File::open(layer).map_err(|_| StartError::NoImage { image: image.clone() })
     }
 
     async fn open_network(&self, name: &ContainerName) -> Result<File, ContainerError> {

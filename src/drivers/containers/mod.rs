@@ -9,7 +9,7 @@ use std::fmt;
 use std::fs::File;
 use std::net::IpAddr;
 use std::num::NonZeroU16;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -94,6 +94,10 @@ pub trait Containers: Send + Sync + 'static {
 
     /// Opens the root directory of a running container, with its mounts.
     async fn open_root(&self, name: &ContainerName) -> Result<File, ContainerError>;
+
+    /// Opens the files of a container that has ended, without its mounts. `layer` is its [`Launch::layer`], in which it has kept
+    /// its writes.
+    async fn open_layer(&self, image: &ImageRef, layer: &Path) -> Result<File, StartError>;
 
     /// Opens the network namespace of a running container.
     async fn open_network(&self, name: &ContainerName) -> Result<File, ContainerError>;

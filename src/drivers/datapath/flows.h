@@ -36,6 +36,8 @@ enum {
 	TO_CLIENT = 2, /* the value is the ingress */
 	FRAGMENTS = 3, /* of one datagram to a client, with its id as the source port; the value is the ingress */
 	REPLIES = 4, /* datagrams to a container that the sender may not reach otherwise */
+	TO_SERVICE = 5, /* a connection that a container has routed to a service address; the value is the replica */
+	FROM_REPLICA = 6, /* the replies to such a connection or datagram; the value is the service */
 };
 
 struct flow {

@@ -142,7 +142,7 @@ INLINE int refuse(struct __sk_buff *skb, const struct packet *p)
 	return turn_into_reset(skb, p) ? TC_ACT_SHOT : bpf_redirect_peer(skb->ifindex, 0);
 }
 
-/* Sockets never send to a service address, but `ping` does. */
+/* Answers a packet for a service address that has no replica to go to, such as that of `ping`. */
 INLINE int answer_for_service(struct __sk_buff *skb, const struct packet *p, __u32 replicas)
 {
 	if (!is_echo_request(p))
@@ -164,7 +164,66 @@ INLINE int send_to_other_node(struct __sk_buff *skb, const struct network *net, 
 	return net->overlay ? bpf_redirect(net->overlay, 0) : TC_ACT_SHOT;
 }
 
-INLINE int send_to_container(struct __sk_buff *skb, const struct network *net, const struct packet *p)
+/* Chooses by the source port, so that all datagrams of a flow reach the same replica. */
+INLINE int choose_replica(const struct packet *p, struct flow_end *chosen)
+{
+	struct replica_key key = { .service = p->ip.destination, .port = ntohs(p->transport.destination), .protocol = p->ip.protocol };
+	struct replica *count = bpf_map_lookup_elem(&services, &key);
+	if (!count) {
+		key.port = 0;
+		count = bpf_map_lookup_elem(&services, &key);
+	}
+	if (!count || !count->port)
+		return -1;
+	key.number = 1 + ntohs(p->transport.source) % count->port;
+	struct replica *replica = bpf_map_lookup_elem(&services, &key);
+	if (!replica)
+		return -1;
+	chosen->address = replica->address;
+	chosen->port = replica->port ? htons(replica->port) : p->transport.destination;
+	return 0;
+}
+
+/* Readdresses a packet that a container has routed to a service address, as a VPN server does. Sockets choose their replica earlier. */
+INLINE int address_to_replica(struct __sk_buff *skb, const struct network *net, struct packet *p)
+{
+	struct flow asked = flow_of(p, TO_SERVICE);
+	int is_connection = p->ip.protocol == IPPROTO_TCP;
+	struct flow_end replica = {};
+	struct flow_end *known = is_connection && !opens_connection(p) ? recall(&asked) : 0;
+	if (known) {
+		replica.address = known->address;
+		replica.port = known->port;
+	} else if (choose_replica(p, &replica)) {
+		return -1;
+	}
+	if (!is_container(net, replica.address) || set_destination(skb, p, replica.address, replica.port))
+		return -1;
+
+	if (is_connection)
+		remember(&asked, replica.address, replica.port);
+	struct flow replies = reply_flow_of(p, FROM_REPLICA);
+	remember(&replies, asked.destination, asked.destination_port);
+	return 0;
+}
+
+/* The ports of a new exchange may have been those of a routed one before. */
+INLINE void forget_service(const struct packet *p)
+{
+	struct flow replies = reply_flow_of(p, FROM_REPLICA);
+	if (has_ports(p) && may_be_request(p) && bpf_map_lookup_elem(&flows, &replies))
+		bpf_map_delete_elem(&flows, &replies);
+}
+
+/* Gives a replica's reply the service address that the request was routed to. */
+INLINE int show_service(struct __sk_buff *skb, struct packet *p)
+{
+	struct flow replies = flow_of(p, FROM_REPLICA);
+	struct flow_end *service = has_ports(p) && !opens_connection(p) ? recall(&replies) : 0;
+	return service ? set_source(skb, p, service->address, service->port) : 0;
+}
+
+INLINE int send_to_container(struct __sk_buff *skb, const struct network *net, struct packet *p)
 {
 	if (!may_reach_container(p))
 		return refuse(skb, p);
@@ -174,7 +233,7 @@ INLINE int send_to_container(struct __sk_buff *skb, const struct network *net, c
 	if (!interface)
 		return refuse(skb, p);
 	expect_replies(p);
-	return bpf_redirect_peer(interface, 0);
+	return show_service(skb, p) ? TC_ACT_SHOT : bpf_redirect_peer(interface, 0);
 }
 
 INLINE int send_to_host(struct __sk_buff *skb, const struct network *net, const struct packet *p)
@@ -244,8 +303,10 @@ int from_container(struct __sk_buff *skb)
 	/* The interface may be set to route such packets, for send_behind_gateway alone. */
 	if (is_loopback4(p.ip.destination))
 		return TC_ACT_SHOT;
-	if (is_container(net, p.ip.destination))
+	if (is_container(net, p.ip.destination)) {
+		forget_service(&p);
 		return send_to_container(skb, net, &p);
+	}
 
 	struct flow_end *ingress = is_in_range(net, p.ip.destination) ? 0 : ingress_of(&p);
 	if (ingress) {
@@ -257,7 +318,9 @@ int from_container(struct __sk_buff *skb)
 	if (p.ip.destination == net->gateway && has_ports(&p) && is_behind_gateway(net, p.transport.destination))
 		return send_behind_gateway(skb, net, &p);
 	struct replica_key any_port = { .service = p.ip.destination, .protocol = IPPROTO_TCP };
-	struct replica *count = may_be_request(&p) ? bpf_map_lookup_elem(&services, &any_port) : 0;
+	struct replica *count = bpf_map_lookup_elem(&services, &any_port);
+	if (count && has_ports(&p) && !address_to_replica(skb, net, &p))
+		return send_to_container(skb, net, &p);
 	if (count)
 		return answer_for_service(skb, &p, count->port);
 	return may_reach_host(net, &p) ? send_to_host(skb, net, &p) : refuse(skb, &p);
@@ -299,7 +362,7 @@ INLINE int receive(struct __sk_buff *skb, const struct network *net, struct pack
 	/* The replies to a client of the ingress have a flow of their own. */
 	if (p->transport_at == p->ip_at + IP_BYTES)
 		expect_replies(p);
-	if (!is_container(net, p->ip.source) && show_client(skb, p))
+	if (is_container(net, p->ip.source) ? show_service(skb, p) : show_client(skb, p))
 		return TC_ACT_SHOT;
 	if (!p->ip_at && (bpf_skb_change_head(skb, ETHERNET_BYTES, 0) || write_ethernet(skb)))
 		return TC_ACT_SHOT;

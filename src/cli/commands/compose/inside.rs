@@ -37,7 +37,7 @@ pub(super) struct ExecArgs {
     options: ExecOptions,
 }
 
-/// Copy files between a running container and this machine
+/// Copy files between a container and this machine
 #[derive(Debug, Args)]
 pub(super) struct CpArgs {
     #[command(flatten)]
@@ -99,7 +99,17 @@ pub(super) async fn cp(ui: &mut Ui<'_>, target: &Target<'_>, args: &CpArgs) -> R
     let api = &target.invocation.api()?;
     let find = async |name: &str| {
         let service = target.workload(name)?;
-        let first = workload::replica(api, &service, args.index).await?;
+        let first = match workload::replica(api, &service, args.index).await {
+            Ok(running) => running,
+            Err(error) => {
+                let mut exited = Containers::of(api, &target.project).await?.current.into_iter();
+                let is_meant = |alloc: &Alloc| {
+                    alloc.workload == service
+                        && args.index.is_none_or(|number| number.get() - 1 == alloc.index)
+                };
+                exited.find(is_meant).ok_or(error)?.id
+            }
+        };
         let mut others = if args.index.is_none() { workload::running(api, &service).await? } else { vec![] };
         others.retain(|alloc| alloc.id != first);
         Ok(Replicas {
@@ -149,7 +159,15 @@ pub(super) async fn show_logs<T>(
         _ => format!("project:{}", target.project),
     };
 
-    let mut labels: BTreeMap<_, _> = others.into_iter().map(|alloc| (alloc.id, None)).collect();
+    // An attached `up` shows only the runs that it has started.
+    let is_earlier_run = |old: &Alloc| {
+        let first = old.continues.as_ref().unwrap_or(&old.id);
+        shown.attachment.is_none() && current.iter().any(|alloc| alloc.continues.as_ref() == Some(first))
+    };
+    let mut labels: BTreeMap<_, _> = others
+        .iter()
+        .map(|old| (old.id.clone(), if is_earlier_run(old) { label(old) } else { None }))
+        .collect();
     labels.extend(current.iter().map(|alloc| (alloc.id.clone(), label(alloc))));
     let selection = Selection { services: vec![], labels, label: Some(&label), attachment: shown.attachment };
     let query = LogQuery { all: true, ..shown.options.query(name) };

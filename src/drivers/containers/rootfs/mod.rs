@@ -27,6 +27,7 @@ pub(super) use seed::seed_volumes;
 pub use seed::{SEED_DEADLINE, Seed};
 pub use users::Identity;
 pub(super) use users::resolve_in;
+pub(super) use view::open;
 
 pub(super) mod etc;
 mod files;

@@ -3,6 +3,7 @@
 //! The thread takes a mount namespace of its own, mounts there, looks, and ends: no mount is ever seen by anyone
 //! else, and none outlives a kill -9.
 
+use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -33,6 +34,17 @@ pub(super) async fn with<T: Send + 'static>(
     let lost = |source| StartError::Rootfs { doing: "start a thread", source: Arc::new(source) };
     spawned.map_err(lost)?;
     answered.await.map_err(|_| lost(io::Error::from(io::ErrorKind::BrokenPipe)))?
+}
+
+/// Opens the root of such a view. The mount stays for as long as the directory is open.
+pub(in crate::containers) async fn open(
+    mounts: Vec<Mount>,
+    changes: Option<PathBuf>,
+) -> Result<File, StartError> {
+    let root = |files: &Files| {
+        files.directory("/").and_then(|root| root.ok_or(Errno::NOENT)).map_err(failed("open the root"))
+    };
+    with(mounts, changes, root).await
 }
 
 fn visible(mounts: &[Mount], changes: Option<&Path>) -> Result<Files, StartError> {

@@ -24,7 +24,7 @@ use async_trait::async_trait;
 use containerd_client::services::v1 as api;
 use containerd_client::types::v1::{Process, Status};
 use futures::future::BoxFuture;
-use mill_model::{AllocId, Bytes, ContainerName, Failure, Millicores, Timestamp, Timings};
+use mill_model::{AllocId, Bytes, ContainerName, Failure, ImageRef, Millicores, Timestamp, Timings};
 
 use super::{
     ContainerError, ContainerInfo, Containers, ExecOutcome, ExecOverrides, ExecRequest, ExecSession, Exit,
@@ -44,6 +44,7 @@ mod binds;
 mod bundle;
 mod disk_use;
 mod end;
+mod ended_files;
 mod exec;
 mod file_images;
 mod host;
@@ -263,6 +264,10 @@ impl Containers for Runtime {
 
     async fn open_root(&self, name: &ContainerName) -> Result<File, ContainerError> {
         self.shared.open_in_proc(name, "root").await
+    }
+
+    async fn open_layer(&self, image: &ImageRef, layer: &Path) -> Result<File, StartError> {
+        self.shared.open_layer(image, layer).await
     }
 
     async fn open_network(&self, name: &ContainerName) -> Result<File, ContainerError> {
