@@ -296,7 +296,7 @@ impl Datapath for KernelDatapath {
     }
 
     async fn input_rules(&self) -> Option<InputRules> {
-        InputRules::read().await
+        InputRules::read_with_firewalld().await
     }
 
     fn network_changes(&self) -> watch::Receiver<()> {

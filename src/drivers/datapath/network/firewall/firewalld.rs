@@ -29,7 +29,7 @@ impl Firewalld {
         if !Path::new(RUN_DIRECTORY).exists() {
             return Ok(());
         }
-        let table = run("nft", &["--stateless", "list", "table", "inet", "firewalld"], "").ok().flatten();
+        let table = table();
         let has_table = table.is_some();
         let rules = Some(table.unwrap_or(iptables_rules));
         if rules == self.confirmed {
@@ -60,6 +60,14 @@ impl Firewalld {
             Err(error) => warn!(%error, "the containers' interfaces are still in firewalld's trusted zone"),
         }
     }
+}
+
+/// Returns firewalld's nftables table, if it runs with that backend.
+pub(super) fn table() -> Option<String> {
+    if !Path::new(RUN_DIRECTORY).exists() {
+        return None;
+    }
+    run("nft", &["--stateless", "list", "table", "inet", "firewalld"], "").ok().flatten()
 }
 
 fn trusted_zone(option: &str) -> Result<(), NetworkError> {
