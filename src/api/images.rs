@@ -4,6 +4,7 @@ use mill_model::{Bytes, Digest, ImageId, ImageRef, NodeName, ProjectName, Timest
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::access::Access;
 use crate::client::{Api, ClientError};
 use crate::endpoint::{Answerer, Effect, Endpoint, Octets, Route};
 use crate::error::Code;
@@ -28,7 +29,15 @@ pub const DELETE: Endpoint<ImageId, (), Image> = Endpoint::delete(
     "Delete an unused version of an image",
 );
 
-pub(crate) const ROUTES: &[Route] = &[LIST.route, PUSH.route, APPEND.route, DELETE.route];
+pub const LOOK_UP: Endpoint<ProjectName, LookupQuery, Lookup> = Endpoint::get(
+    "/v1/projects/{project}/registry-image",
+    "Ask a registry whether it has an image",
+)
+.details("The request uses the cluster's logins and mirrors. It fails if the registry gives no clear answer.")
+.access(Access::Deploy)
+.refusals(&[Code::NoImage]);
+
+pub(crate) const ROUTES: &[Route] = &[LIST.route, PUSH.route, APPEND.route, DELETE.route, LOOK_UP.route];
 
 impl Api {
     pub async fn images(&self) -> Result<Images, ClientError> {
@@ -50,6 +59,33 @@ impl Api {
     pub async fn delete_image(&self, id: &ImageId) -> Result<Image, ClientError> {
         self.call(DELETE, id, &()).await
     }
+}
+
+/// An image that a registry may have.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct LookupQuery {
+    /// Its name, with a digest.
+    pub image: ImageRef,
+}
+
+/// The answer of a registry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Lookup {
+    /// Whether the registry has the image.
+    pub presence: Presence,
+}
+
+/// The presence of an image in a registry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Presence {
+    /// The nodes can pull it.
+    Present,
+    /// The registry has it, but not for the nodes' platform.
+    OtherPlatform,
+    /// The registry lacks it, or doesn't let the cluster see it.
+    Absent,
 }
 
 /// The cluster's own images.

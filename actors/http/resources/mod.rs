@@ -31,6 +31,7 @@ mod rebalance;
 mod recovery;
 mod refused_calls;
 mod registries;
+mod registry_images;
 pub(crate) mod replaced_data;
 mod routes;
 mod seal;
@@ -83,6 +84,7 @@ pub(super) fn router() -> Router {
         rebalance::serve,
         recovery::serve,
         registries::serve,
+        registry_images::serve,
         routes::serve,
         seal::serve,
         secrets::serve,

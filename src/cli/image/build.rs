@@ -27,6 +27,10 @@ use crate::ui::Ui;
 /// Stands for an image that is still to be built, in a plan.
 const UNBUILT_TAG: &str = "to-be-built";
 
+/// The words of Buildah for a registry's statuses 401 and 403.
+const LOGIN_ERRORS: [&str; 3] =
+    ["unauthorized", "authentication required", "access to the resource is denied"];
+
 #[derive(Debug, Default, Clone, Copy, Args)]
 pub(crate) struct BuildArgs {
     /// Rebuild Compose images even if their source files are unchanged
@@ -226,9 +230,23 @@ impl PendingBuilds {
             BuildSite::Local(builder) => {
                 local_build::run(&mut run, builder, &self.builds, self.to_registry).await?
             }
-            BuildSite::Node => {
+            BuildSite::Node { fallback } => {
                 run.steps.widen("context-000000".len());
-                Box::pin(node_build::run(&mut run, &self.builds)).await?
+                match (Box::pin(node_build::run(&mut run, &self.builds)).await, fallback) {
+                    (Err(error), Some(builder)) if lacks_login(&error) => {
+                        run.steps.say(
+                            run.ui,
+                            "the node's builder has no login for a base image; building on this machine",
+                        )?;
+                        local_build::run(&mut run, builder, &self.builds, self.to_registry).await?
+                    }
+                    (Err(error), None) if lacks_login(&error) => {
+                        return Err(error.hint(format!(
+                            "a builder on a node has no registry logins; if a base image is private, build on this machine with `{CHOICE}=docker`"
+                        )));
+                    }
+                    (built, _) => built?,
+                }
             }
         };
 
@@ -274,7 +292,16 @@ impl BuildRun<'_, '_> {
 
 enum BuildSite {
     Local(Builder),
-    Node,
+    /// `fallback` is this machine's builder, which has the user's logins.
+    Node {
+        fallback: Option<Builder>,
+    },
+}
+
+/// Returns true if a builder's output has a registry's refusal.
+fn lacks_login(error: &CliError) -> bool {
+    let lines = error.because.iter().flat_map(|cause| &cause.log_tail).map(|line| line.to_lowercase());
+    lines.into_iter().any(|line| LOGIN_ERRORS.iter().any(|words| line.contains(words)))
 }
 
 /// Prefers this machine, unless it would have to emulate the nodes' CPU.
@@ -292,7 +319,11 @@ async fn choose_site(
         let is_portable = !needs_login
             && builds.iter().all(|planned| RemoteBuild::unsupported_key(&planned.build.spec).is_none());
         let prefers_node = choice.is_empty() && run.platform != own && is_portable && is_enabled().await?;
-        return Ok(if prefers_node { BuildSite::Node } else { BuildSite::Local(builder) });
+        return Ok(if prefers_node {
+            BuildSite::Node { fallback: Some(builder) }
+        } else {
+            BuildSite::Local(builder)
+        });
     }
     if !["", "node"].contains(&choice.as_str()) || !is_enabled().await? {
         return Err(no_builder(&choice));
@@ -302,7 +333,7 @@ async fn choose_site(
             .because("a builder on a node has no registry credentials")
             .hint("remove `--registry` to store the image in the cluster"));
     }
-    Ok(BuildSite::Node)
+    Ok(BuildSite::Node { fallback: None })
 }
 
 fn no_builder(choice: &str) -> CliError {

@@ -23,9 +23,14 @@ pub(super) async fn run<'a>(
     let mut images = vec![];
     // Services often share one build. It goes to the same node again, because its export lacks the layers that are there.
     let mut exports = BTreeMap::<&Digest, (LocalImage, _)>::new();
+    // A base is only in Docker's store.
+    let engine =
+        if builds.iter().any(|planned| planned.is_base) { builder.engine_builder().await } else { None };
     for planned in builds {
         let repository = run.repository(planned);
-        let spec = &planned.build.spec;
+        let mut spec = planned.build.spec.clone();
+        spec.flags.extend(engine.clone().map(|name| ("builder", Some(name))));
+        let spec = &spec;
         let published = if to_registry { spec.image.as_ref() } else { None };
         let name = published.cloned().unwrap_or_else(|| ImageRef::pushed(&repository).to_string());
         let build = Build { spec, name: &name, platform: &platform };

@@ -14,6 +14,7 @@ use mill_model::{Digest, ImageRef, Workload, WorkloadName};
 
 use super::copies::await_copies;
 use super::destination::Destination;
+use super::origin::{Origin, StoreEntry};
 use super::push::Upload;
 use super::steps::Steps;
 use super::{in_builder, open};
@@ -53,15 +54,17 @@ impl LocalImages {
         let mut pending = vec![];
         let mut warnings = vec![];
         for ((service, image), stored) in candidates.into_iter().zip(stored) {
-            let Some(id) = choose(
-                &mut warnings,
-                shell,
-                deployment,
-                &Candidate { service: &service, image: &image, stored },
-            )
-            .await?
-            else {
-                continue;
+            let candidate = Candidate { service: &service, image: &image, stored };
+            let id = match choose(api, shell, deployment, &candidate).await? {
+                Choice::Upload(id) => id,
+                Choice::Pin(pinned) => {
+                    deployment.set_image(&[service.name], &pinned);
+                    continue;
+                }
+                Choice::Keep(warning) => {
+                    warnings.extend(warning);
+                    continue;
+                }
             };
             let Some(tag) = adopted_tag(&image) else { continue };
             let repository = Workload { project: deployment.spec.name.clone(), name: service.name.clone() };
@@ -191,54 +194,101 @@ async fn look_up(shell: &Shell, name: &str) -> Option<(Builder, StoredImage)> {
     None
 }
 
-/// Returns the ID of the local image if the service is to run it.
+/// The image that a service runs.
+enum Choice {
+    /// This machine's, by its ID.
+    Upload(Digest),
+    /// The registry's image that this machine has under the service's tag.
+    Pin(ImageRef),
+    /// The one that it would run without this machine's store.
+    Keep(Option<Warning>),
+}
+
+impl Choice {
+    fn keep_and_warn(message: String, hint: &str) -> Self {
+        Self::Keep(Some(Warning::new(WarningCode::Other, message, hint)))
+    }
+}
+
 async fn choose(
-    warnings: &mut Vec<Warning>,
+    api: &Api,
     shell: &Shell,
     deployment: &Deployment,
     candidate: &Candidate<'_>,
-) -> Result<Option<Digest>, CliError> {
+) -> Result<Choice, CliError> {
     let ServiceSummary { key, name, image: written, pull_policy, .. } = candidate.service;
     let is_never_pulled = deployment.pull.policy(pull_policy) == PullPolicy::Never;
     let last = deployment.compose.as_ref().and_then(|project| project.model.deployed().images.get(name));
-    let was_pulled = last.is_some_and(|last| ImageRef { digest: None, ..last.clone() } == *candidate.image);
+    let pulled = last.filter(|last| ImageRef { digest: None, ..(*last).clone() } == *candidate.image);
     let was_uploaded = deployment.adopted_images().iter().any(|(own, _)| own == name);
 
     let Some((builder, stored)) = &candidate.stored else {
-        if is_never_pulled && !was_pulled && !was_uploaded {
+        if is_never_pulled && pulled.is_none() && !was_uploaded {
             return Err(CliError::new(Exit::Refused, format!("there is no image {written} for {key}"))
                 .because("it must not be pulled, and neither this machine nor the cluster has it")
                 .hint("build it, or pass `--pull always`"));
         }
         if was_uploaded && !is_never_pulled {
-            warnings.push(Warning::new(
-                WarningCode::Other,
-                format!("{key} keeps the image {written} that was uploaded, or adopted from Docker"),
-                "to update it, build it on this machine, or pass `--pull always` for the registry's",
-            ));
+            let message =
+                format!("{key} keeps the image {written} that was uploaded, or adopted from Docker");
+            let hint = "to update it, build it on this machine, or pass `--pull always` for the registry's";
+            return Ok(Choice::keep_and_warn(message, hint));
         }
-        return Ok(None);
+        return Ok(Choice::Keep(None));
     };
-
-    let is_local = match stored.origin {
-        ImageOrigin::Local => true,
-        ImageOrigin::Unknown if is_never_pulled => {
-            last.is_none_or(|last| !was_pulled || last.digest.as_ref() != Some(&stored.id))
-        }
-        _ if was_pulled => false,
-        _ if is_never_pulled || was_uploaded => true,
-        ImageOrigin::Registry => false,
-        // In doubt the local image runs, as it would under Docker.
-        ImageOrigin::Unknown => {
-            let path = shell.variable("PATH").unwrap_or_default();
-            !builder.is_published(&candidate.image.pinned(stored.id.clone()), &path).await
-        }
-    };
-    // An experiment on a laptop must not replace the image that production has from a registry.
-    if is_local && was_pulled && !is_never_pulled {
-        let message = format!("{key} keeps the registry's {written}, not this machine's");
-        warnings.push(Warning::new(WarningCode::Other, message, "`pull_policy: never` uploads that"));
-        return Ok(None);
+    if pulled.and_then(|image| image.digest.as_ref()).is_some_and(|digest| stored.digests.contains(digest)) {
+        return Ok(Choice::Keep(None));
     }
-    Ok(is_local.then(|| stored.id.clone()))
+    if was_uploaded || is_never_pulled && (pulled.is_none() || stored.origin != ImageOrigin::Registry) {
+        return Ok(Choice::Upload(stored.id.clone()));
+    }
+
+    let path = shell.variable("PATH").unwrap_or_default();
+    let entry = StoreEntry { name: candidate.image, builder: *builder, stored, path: &path };
+    let project = &deployment.spec.name;
+    let is_local = entry.is_local(api, project).await;
+    if pulled.is_none() && is_local.as_ref().is_ok_and(|is_local| *is_local) {
+        return Ok(Choice::Upload(stored.id.clone()));
+    }
+    match is_local {
+        // An experiment on a laptop must not replace the image that production has from a registry.
+        Ok(true) => {
+            let message = format!("{key} keeps the registry's {written}, not this machine's");
+            Ok(Choice::keep_and_warn(message, "`pull_policy: never` uploads that"))
+        }
+        Ok(false) if stored.is_retagged && deployment.pull.keeps_by_default => {
+            follow_tag(api, deployment, candidate.service, &entry, pulled.is_some()).await
+        }
+        Err(error) if pulled.is_none() => Err(error),
+        Ok(false) | Err(_) => Ok(Choice::Keep(None)),
+    }
+}
+
+/// Follows `docker tag app:v1 app:latest`, as Docker does. A tag that is older than the last deploy says nothing about that deploy.
+async fn follow_tag(
+    api: &Api,
+    deployment: &Deployment,
+    service: &ServiceSummary,
+    entry: &StoreEntry<'_>,
+    was_pulled: bool,
+) -> Result<Choice, CliError> {
+    let ServiceSummary { key, image: written, .. } = service;
+    let mut is_current = true;
+    if was_pulled
+        && let Some(id) = deployment.compose.as_ref().and_then(|project| project.model.deployed().revision)
+    {
+        let deployed_at = api.deploy_status(id).await.ok().map(|deploy| deploy.started_at.0.cast_signed());
+        let tagged_at = entry.builder.tagged_at(written, entry.path).await;
+        let tagged_at = tagged_at.and_then(|time| time.parse::<jiff::Timestamp>().ok());
+        is_current =
+            tagged_at.zip(deployed_at).is_some_and(|(tagged, deployed)| tagged.as_millisecond() > deployed);
+    }
+    if is_current
+        && let Origin::Registry(Some(pinned)) = entry.ask_registry(api, &deployment.spec.name).await?
+    {
+        return Ok(Choice::Pin(pinned));
+    }
+    let message =
+        format!("{key} runs the registry's {written}, not the image that has this tag on this machine");
+    Ok(Choice::keep_and_warn(message, "to run that one, name its other tag in the file"))
 }

@@ -9,6 +9,7 @@ mod local_build;
 mod local_images;
 mod node_build;
 mod order;
+mod origin;
 pub(crate) mod push;
 pub(crate) mod steps;
 mod transfer;

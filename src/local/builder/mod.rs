@@ -108,6 +108,20 @@ impl Builder {
         }
     }
 
+    /// Returns the name of the Buildx builder that sees the images of Docker's own store. One with the docker-container driver doesn't.
+    pub async fn engine_builder(self) -> Option<String> {
+        if self != Self::Buildx {
+            return None;
+        }
+        // Buildx names the engine's builder after Docker's context.
+        let mut name = None;
+        let mut command = Command::new(self.program());
+        self.run(command.args(["context", "show"]), None, &mut |line| name = Some(line.to_owned()))
+            .await
+            .ok()?;
+        name
+    }
+
     /// Builds an image into the builder's store, or returns its archive if the builder has no store. `heard` gets each line of the builder.
     ///
     /// # Errors

@@ -17,6 +17,10 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 pub struct StoredImage {
     pub id: Digest,
     pub origin: ImageOrigin,
+    /// The digests that it has in the repository of its name.
+    pub digests: Vec<Digest>,
+    /// True if it has several tags in that repository, as after `docker tag app:v1 app:latest`.
+    pub is_retagged: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,16 +28,27 @@ pub enum ImageOrigin {
     /// It was built, tagged or loaded here, and not pushed.
     Local,
     Registry,
-    /// Docker's containerd store gives every image a digest.
+    /// Podman and Docker's containerd store give every image a digest, so only the registry can tell.
     Unknown,
 }
 
 impl Builder {
     /// `None` if the store lacks the image, or there is no store. `path` is the value of `PATH`.
     pub async fn stored_image(self, name: &str, path: &str) -> Option<StoredImage> {
-        let format = "--format={{.Id}}{{range .RepoDigests}} {{.}}{{end}}";
+        let format = "--format={{.Id}}{{range .RepoDigests}} {{.}}{{end}}{{range .RepoTags}} {{.}}{{end}}";
         let output = self.query(&["image", "inspect", format, "--", name], path).await?;
         parse(&name.parse().ok()?, str::from_utf8(&output.stdout).ok()?)
+    }
+
+    /// Returns the time at which Docker last gave an image a tag, in RFC 3339.
+    pub async fn tagged_at(self, name: &str, path: &str) -> Option<String> {
+        let output = self
+            .query(&["image", "inspect", "--format={{json .Metadata.LastTagTime}}", "--", name], path)
+            .await?;
+        output
+            .status
+            .success()
+            .then(|| String::from_utf8_lossy(&output.stdout).trim().trim_matches('"').to_owned())
     }
 
     /// Returns true only if the registry confirms that it has this image.
@@ -65,14 +80,23 @@ impl Builder {
 
 fn parse(name: &ImageRef, output: &str) -> Option<StoredImage> {
     let mut words = output.split_whitespace();
-    let id: Digest = format!("sha256:{}", words.next()?.trim_start_matches("sha256:")).parse().ok()?;
-    let mut digests = words.filter_map(|word| word.parse::<ImageRef>().ok());
-    let origin = match digests.find(|it| it.registry == name.registry && it.repository == name.repository) {
-        None => ImageOrigin::Local,
-        Some(same) if same.digest.as_ref() == Some(&id) => ImageOrigin::Unknown,
-        Some(_) => ImageOrigin::Registry,
+    let id = words.next()?;
+    // Podman prints an ID without its algorithm, also under the name `docker`.
+    let is_podman = !id.starts_with("sha256:");
+    let id: Digest = format!("sha256:{}", id.trim_start_matches("sha256:")).parse().ok()?;
+
+    let names = words.filter_map(|word| word.parse::<ImageRef>().ok());
+    let own: Vec<ImageRef> =
+        names.filter(|it| it.registry == name.registry && it.repository == name.repository).collect();
+    let digests: Vec<Digest> = own.iter().filter_map(|it| it.digest.clone()).collect();
+    let origin = if digests.is_empty() {
+        ImageOrigin::Local
+    } else if is_podman || digests.contains(&id) {
+        ImageOrigin::Unknown
+    } else {
+        ImageOrigin::Registry
     };
-    Some(StoredImage { id, origin })
+    Some(StoredImage { id, origin, is_retagged: own.len() > digests.len() + 1, digests })
 }
 
 #[cfg(test)]
@@ -94,5 +118,9 @@ mod tests {
                 "{digests}"
             );
         }
+
+        let of_podman = format!("{} r.test/app@{other} r.test/app:v1 r.test/app:latest", "1".repeat(64));
+        let image = parse(&"r.test/app".parse().unwrap(), &of_podman).unwrap();
+        assert_eq!((image.origin, image.is_retagged), (ImageOrigin::Unknown, true));
     }
 }
