@@ -29,7 +29,8 @@ pub(crate) const KEYS: [&str; 7] =
     ["context", "project", "files", "variables", "domain", "publish-ports", "clean-task"];
 
 /// The keys of the top-level `x-mill`.
-pub(crate) const SETTINGS: [&str; 5] = ["context", "environments", "network", "lifecycle", "docker-socket"];
+pub(crate) const SETTINGS: [&str; 6] =
+    ["context", "environments", "network", "lifecycle", "docker-socket", "proxy-labels"];
 
 /// An environment as the command line names it.
 #[derive(Debug, Clone, PartialEq, Eq)]

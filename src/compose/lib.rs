@@ -170,6 +170,8 @@ pub struct Request {
     pub production_paths: Vec<PathBuf>,
     /// Those of them that production is known to mount for writing.
     pub production_data: Vec<PathBuf>,
+    /// The hosts of the project's deployed routes, if it [drops a proxy](Model::drops_proxy).
+    pub served_hosts: BTreeSet<String>,
 }
 
 /// The images that a command builds.

@@ -39,6 +39,7 @@ pub struct Model {
     pub(crate) environments: Environments,
     pub(crate) production_paths: Vec<PathBuf>,
     pub(crate) production_data: Vec<PathBuf>,
+    pub(crate) served_hosts: BTreeSet<String>,
     pub(crate) env_file: LocalVariables,
     /// The files that the variables were read from.
     pub(crate) env_paths: Vec<String>,
@@ -81,6 +82,7 @@ impl Model {
             domains: request.domains.clone(),
             production_paths: request.production_paths.clone(),
             production_data: request.production_data.clone(),
+            served_hosts: request.served_hosts.clone(),
             environments,
             env_file,
             report,

@@ -85,6 +85,10 @@ impl ComposeFiles {
         self.propose_choices(&model);
         add_production_paths(&mut self.request, &api, invocation.shell(), &model).await?;
         self.request.stored = Box::pin(variables::for_model(&api, &project, &self.read()?)).await?;
+        if self.read()?.drops_proxy() {
+            let routes = api.routes().await?.into_iter().filter(|route| route.service.project == project);
+            self.request.served_hosts = routes.map(|route| route.host).collect();
+        }
         Ok(true)
     }
 

@@ -18,6 +18,7 @@ mod page;
 mod ports;
 mod private_files;
 mod proxies;
+mod proxy_settings;
 mod resources;
 mod rules;
 mod secrets;
@@ -107,6 +108,7 @@ struct Converter<'a> {
     volume_names: BTreeMap<&'a str, VolumeName>,
     shared_volumes: BTreeSet<&'a str>,
     usage: PathUsage<'a>,
+    proxy: proxies::ProxyFacts<'a>,
     /// The files of each mounted path, which several services may share.
     scans: BTreeMap<PathBuf, Rc<[ScannedFile]>>,
     local_mounts: Vec<LocalMount>,
@@ -159,6 +161,7 @@ impl Model {
             directory_names: directories::names(self, options.files, &usage.written_directories),
             restored_directories: directories::restored(self, options.files, &usage),
             usage,
+            proxy: proxies::ProxyFacts::of(self, options.files),
             scans: BTreeMap::new(),
             local_mounts: vec![],
             small_files: BTreeSet::new(),
@@ -296,6 +299,7 @@ impl<'a> Converter<'a> {
         }
         self.check_project_mode();
         self.check_project_lifecycle();
+        self.check_proxy_request();
         self.apply_project_rules();
         self.check_environment(at);
         self.choose_domains(at);

@@ -1,19 +1,26 @@
 //! Turns the host names that a service has for Traefik or nginx-proxy into routes, if that proxy is left out.
 //!
 //! # Why
-//! A router with middlewares never becomes a route: one of them may be the only thing that keeps strangers out.
+//! A router with middlewares never becomes a route: one of them may be the only thing that keeps strangers out. The same
+//! holds for a setting of the proxy itself that [`proxy_settings`] doesn't know.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mill_config::authoring::{Span, quote, text};
+use mill_config::Code;
+use mill_config::authoring::{RawDiagnostic, Span, quote, text};
 
 use super::page::{Line, TRUE};
+use super::proxy_settings::{self, ProxySettings, UnknownSetting};
 use super::{Converter, Workload, differs};
 use crate::docker_socket::program;
 use crate::tree::Node;
+use crate::{Files, Model};
 
 /// Images of proxies that find their services through Docker.
 pub(super) const PROXIES: [&str; 3] = ["traefik", "nginx-proxy", "docker-gen"];
+
+/// The key by which a file asks for routes, whatever the proxy's settings are.
+const REQUEST: &str = "x-mill.proxy-labels";
 
 /// The settings of a Traefik router that a route can stand for.
 const SIMPLE_SETTINGS: [&str; 6] = ["rule", "entrypoints", "service", "priority", "tls", "tls.certresolver"];
@@ -26,7 +33,79 @@ struct Site<'a> {
     has_https: bool,
     /// False if the proxy does more than forward its requests.
     is_simple: bool,
+    /// Those of a Traefik router. None means all.
+    entry_points: Option<&'a str>,
     origin: Span,
+}
+
+/// The proxy that the services' host names are for.
+enum Proxy {
+    /// It runs, or belongs to another project.
+    Kept,
+    /// It is left out, and Mill knows its settings or the file vouches for them.
+    Replaced(ProxySettings),
+    /// It is left out, and may have restricted access.
+    Unknown(UnknownSetting),
+}
+
+/// The facts about a project's proxy that all its services share.
+pub(super) struct ProxyFacts<'a> {
+    proxy: Proxy,
+    /// The hosts for which any service has a router with further settings.
+    guarded_hosts: BTreeSet<&'a str>,
+}
+
+impl<'a> ProxyFacts<'a> {
+    pub(super) fn of(model: &'a Model, files: &dyn Files) -> Self {
+        let services = || model.all_services().map(|(_, service)| service).chain(model.dropped.values());
+        let guarded = services().flat_map(sites).filter(|site| !site.is_simple);
+        let guarded_hosts = guarded.map(|site| site.host).collect();
+
+        let all_labels = services().flat_map(labels).collect();
+        let hostless = services().find_map(|service| proxy_settings::hostless_guard(service, &all_labels));
+        let mut dropped = model.dropped.values().filter(|service| PROXIES.contains(&program(service)));
+        let proxy = match (dropped.next(), dropped.next(), hostless) {
+            _ if model.tree.text_at(REQUEST) == "convert" => Proxy::Replaced(ProxySettings::default()),
+            (None, ..) => Proxy::Kept,
+            (Some(_), Some(_), _) => Proxy::Unknown(UnknownSetting::Elsewhere),
+            (Some(_), None, Some(label)) => Proxy::Unknown(UnknownSetting::Option(label)),
+            (Some(only), None, None) => {
+                proxy_settings::read(only, files).map_or_else(Proxy::Unknown, Proxy::Replaced)
+            }
+        };
+        Self { proxy, guarded_hosts }
+    }
+
+    /// Returns the reason for which a site must not be served to everyone.
+    fn objection(&self, service: &Node, site: &Site<'_>) -> Option<String> {
+        let settings = match &self.proxy {
+            Proxy::Kept => return Some("Mill has its own reverse proxy".to_owned()),
+            _ if self.guarded_hosts.contains(site.host) => {
+                return Some("the proxy has further settings for it, which may restrict access".to_owned());
+            }
+            Proxy::Unknown(setting) => return Some(format!("the proxy may restrict access: {setting}")),
+            Proxy::Replaced(settings) => settings,
+        };
+
+        let is_enabled = labels(service).get("traefik.enable").is_some_and(|value| value.text() == "true");
+        let is_public = |(public, named): (&BTreeSet<String>, &str)| {
+            named.split(',').any(|name| public.contains(&name.trim().to_lowercase()))
+        };
+        if settings.needs_enabling && !is_enabled {
+            Some("the proxy serves only services with `traefik.enable=true`".to_owned())
+        } else if !settings.public_entry_points.as_ref().zip(site.entry_points).is_none_or(is_public) {
+            Some("its entry point isn't published as port 80 or 443 on all addresses".to_owned())
+        } else {
+            None
+        }
+    }
+}
+
+impl Model {
+    /// Returns true if a proxy is left out whose labels may have become routes in an earlier deploy.
+    pub fn drops_proxy(&self) -> bool {
+        self.dropped.values().any(|service| PROXIES.contains(&program(service)))
+    }
 }
 
 impl Converter<'_> {
@@ -35,39 +114,72 @@ impl Converter<'_> {
         if service.get("x-mill.route").is_some() {
             return;
         }
-        let is_replaced = self.model.dropped.values().any(|dropped| PROXIES.contains(&program(dropped)));
-        let has_rules = self.model.dropped.values().any(has_access_rules);
-        let all: Vec<Site<'_>> =
-            traefik(service).into_iter().chain(nginx_proxy(service)).chain(caddy(service)).collect();
-        // A router for plain HTTP beside one for HTTPS usually only redirects.
-        let counts = |site: &&Site<'_>| {
-            site.has_https || !all.iter().any(|other| other.host == site.host && other.has_https)
+        let all = sites(service);
+        // Mill 0.3 has served these without a look at the proxy's other settings.
+        let was_served = |host: &str| {
+            self.model.served_hosts.contains(host)
+                && !self.model.dropped.values().any(has_access_rules)
+                && all.iter().all(|other| other.host != host || other.is_simple)
         };
-        let (mut routes, mut reported) = (BTreeSet::new(), BTreeSet::new());
-        for site in all.iter().filter(counts) {
-            let is_simple = !has_rules
-                && all.iter().filter(counts).all(|other| other.host != site.host || other.is_simple);
-            if is_replaced && is_simple {
-                if routes.insert((site.host, site.path)) {
-                    add_route(workload, site);
-                }
-            } else if reported.insert(site.host) {
-                let reason = match is_replaced {
-                    true => "the proxy has further settings for it, which may restrict access",
-                    false => "Mill has its own reverse proxy",
-                };
-                let problem = differs(
-                    site.origin,
-                    format!("{} isn't served: this name is for another proxy", quote(site.host)),
-                );
-                self.warning(
-                    problem
-                        .because(reason)
-                        .hint(format!("`x-mill: {{route: {}}}` serves it, with HTTPS", site.host)),
-                );
+
+        let mut routes = BTreeSet::new();
+        let mut problems = BTreeMap::new();
+        for site in &all {
+            let objection = self.proxy.objection(service, site);
+            let is_served = objection.is_none() || was_served(site.host);
+            if is_served && routes.insert((site.host, site.path)) {
+                add_route(workload, site);
             }
+            let Some(reason) = objection else { continue };
+            let host = quote(site.host);
+            let problem = if is_served {
+                let hint = format!(
+                    "write `x-mill: {{route: {}}}` to confirm that, with `basic-auth` or `allow` to protect it",
+                    site.host
+                );
+                differs(site.origin, format!("{host} stays open to everyone, as it was deployed")).hint(hint)
+            } else {
+                differs(site.origin, format!("{host} isn't served: this name is for another proxy"))
+                    .hint(format!("`x-mill: {{route: {}}}` serves it, with HTTPS", site.as_route()))
+            };
+            problems.entry(site.host).or_insert_with(|| problem.because(reason));
+        }
+        for problem in problems.into_values() {
+            self.warning(problem);
         }
     }
+
+    pub(super) fn check_proxy_request(&mut self) {
+        if let Some(node) = self.model.tree.get(REQUEST).filter(|node| node.text() != "convert") {
+            let message = format!("`proxy-labels` can't be {}", quote(node.text()));
+            self.error(
+                RawDiagnostic::new(Code::BadChoice, node.span, message).hint("write `convert`, or remove it"),
+            );
+        }
+    }
+}
+
+impl Site<'_> {
+    /// Returns the value of `x-mill.route` that serves it.
+    fn as_route(&self) -> String {
+        let fields = [("path", self.path), ("port", self.port)];
+        let fields: Vec<String> =
+            fields.iter().filter_map(|(name, value)| Some(format!("{name}: {}", (*value)?))).collect();
+        if fields.is_empty() {
+            self.host.to_owned()
+        } else {
+            format!("{{{}: {{{}}}}}", self.host, fields.join(", "))
+        }
+    }
+}
+
+/// Lists a service's sites. A router for plain HTTP beside one for HTTPS usually only redirects, and is left out.
+fn sites(service: &Node) -> Vec<Site<'_>> {
+    let mut all: Vec<Site<'_>> =
+        traefik(service).into_iter().chain(nginx_proxy(service)).chain(caddy(service)).collect();
+    let secure: BTreeSet<&str> = all.iter().filter(|site| site.has_https).map(|site| site.host).collect();
+    all.retain(|site| site.has_https || !secure.contains(site.host));
+    all
 }
 
 /// Returns true if a proxy's own definition has passwords, or middlewares for all routers of an entry point.
@@ -96,7 +208,7 @@ pub(super) fn to_port(workload: &mut Workload<'_>, route: Line, port: Option<u16
     route.maybe("port", port).field("websocket", TRUE)
 }
 
-fn labels(service: &Node) -> BTreeMap<String, &Node> {
+pub(super) fn labels(service: &Node) -> BTreeMap<String, &Node> {
     let all = service.entries("labels").chain(service.entries("deploy.labels"));
     all.map(|(name, value)| (name.to_lowercase(), value)).collect()
 }
@@ -130,7 +242,15 @@ fn traefik(service: &Node) -> Vec<Site<'_>> {
         for alternative in Node::text(rule).split("||") {
             let path = host_and_path(alternative).and_then(|(_, path)| path);
             let named = alternative.split_once("Host(`").and_then(|(_, rest)| rest.split('`').next());
-            let site = |host| Site { host, path, port, has_https, is_simple, origin: rule.key };
+            let site = |host| Site {
+                host,
+                path,
+                port,
+                has_https,
+                is_simple,
+                entry_points: setting("entrypoints"),
+                origin: rule.key,
+            };
             sites.extend(named.filter(|host| !host.is_empty()).map(site));
         }
     }
@@ -163,6 +283,7 @@ fn nginx_proxy(service: &Node) -> Vec<Site<'_>> {
         port: variable("VIRTUAL_PORT").map(Node::text),
         has_https: variable("LETSENCRYPT_HOST").is_some(),
         is_simple: is_plain && !str::starts_with(host, '~'),
+        entry_points: None,
         origin: hosts.key,
     };
     hosts.text().split(',').map(str::trim).filter(|host| !host.is_empty()).map(site).collect()
@@ -173,5 +294,13 @@ fn caddy(service: &Node) -> Option<Site<'_>> {
     let labels = labels(service);
     let label: &Node = labels.get("caddy").or(labels.get("caddy_0"))?;
     let host = label.text().rsplit("://").next()?.split([',', ' ']).next().filter(|host| !host.is_empty())?;
-    Some(Site { host, path: None, port: None, has_https: true, is_simple: false, origin: label.key })
+    Some(Site {
+        host,
+        path: None,
+        port: None,
+        has_https: true,
+        is_simple: false,
+        entry_points: None,
+        origin: label.key,
+    })
 }

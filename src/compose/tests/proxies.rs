@@ -2,10 +2,82 @@
 
 use super::Project;
 
-fn with_proxy(keys: &str, choice: &str) -> Project {
-    let proxy = "{image: 'traefik:v3', volumes: ['/var/run/docker.sock:/var/run/docker.sock:ro']}";
-    let file = format!("x-mill: {{docker-socket: {choice}}}\nservices: {{proxy: {proxy}}}");
+const SOCKET: &str = "'/var/run/docker.sock:/var/run/docker.sock:ro'";
+const SITE: &str =
+    "labels: ['traefik.http.routers.a.rule=Host(`a.test`)', traefik.http.routers.a.entrypoints=web]";
+
+fn traefik() -> String {
+    let command = "--providers.docker --entryPoints.web.address=:80 --entryPoints.websecure.address=:443";
+    format!("image: 'traefik:v3', command: '{command}', ports: ['80:80', '443:443'], volumes: [{SOCKET}]")
+}
+
+fn behind(proxy: &str, keys: &str, choice: &str) -> Project {
+    let file = format!("x-mill: {{docker-socket: {choice}}}\nservices: {{proxy: {{{proxy}}}}}");
     Project::web(&format!("depends_on: [proxy]\n{keys}")).file("compose.override.yaml", file)
+}
+
+fn with_proxy(keys: &str, choice: &str) -> Project {
+    behind(&traefik(), keys, choice)
+}
+
+fn is_served(project: &Project) -> bool {
+    project.config().source.contains("route \"a.test\"")
+}
+
+#[test]
+fn site_stays_offline_unless_all_settings_of_its_proxy_are_known() {
+    let acme = "--providers.docker --certificatesresolvers.le.acme.storage=/letsencrypt/acme.json";
+    let label = |text: &str| format!("labels: [{text}], image:");
+    let any_host = "'traefik.http.routers.all.rule=PathPrefix(`/`)', traefik.http.routers.all.middlewares=m";
+    for (changes, expected) in [
+        (vec![("--providers.docker", acme), ("volumes: [", "volumes: ['./le:/letsencrypt', ")], true),
+        (vec![("volumes: [", "volumes: ['./traefik.yml:/traefik.yml', ")], false),
+        (vec![("--providers.docker", "--providers.docker --configFile=/a.yml")], false),
+        (vec![("--providers.docker", "--providers.docker.exposedByDefault=false")], false),
+        (vec![("--providers.docker ", "")], false),
+        (vec![("'80:80'", "'127.0.0.1:80:80'")], false),
+        (vec![("address=:80", "address=127.0.0.1:80")], false),
+        (vec![("image:", "environment: {TRAEFIK_ENTRYPOINTS_WEB_HTTP_MIDDLEWARES: auth}, image:")], false),
+        (vec![("image:", "env_file: proxy.env, image:")], false),
+        (vec![("image:", &label(any_host))], false),
+        (
+            vec![(
+                "image:",
+                &label(&format!("{any_host}, traefik.http.middlewares.m.redirectscheme.scheme=https")),
+            )],
+            true,
+        ),
+        (
+            vec![(
+                "image:",
+                &label("'traefik.http.routers.b.rule=Host(`a.test`)', traefik.http.routers.b.middlewares=m"),
+            )],
+            false,
+        ),
+    ] {
+        let proxy = changes.iter().fold(traefik(), |proxy, (old, new)| proxy.replacen(old, new, 1));
+        assert_eq!(is_served(&behind(&proxy, SITE, "drop-service")), expected, "{proxy}");
+    }
+
+    for (mount, expected) in [("certs:/etc/nginx/certs", true), ("./vhost:/etc/nginx/vhost.d", false)] {
+        let proxy =
+            format!("image: nginxproxy/nginx-proxy, ports: ['80:80'], volumes: [{SOCKET}, '{mount}']");
+        assert_eq!(
+            is_served(&behind(&proxy, "environment: {VIRTUAL_HOST: a.test}", "drop-service")),
+            expected,
+            "{mount}"
+        );
+    }
+}
+
+#[test]
+fn deployed_site_stays_with_a_warning_and_another_projects_proxy_needs_a_request() {
+    let mut project = behind(&traefik().replace("'80:80'", "'127.0.0.1:80:80'"), SITE, "drop-service");
+    project.request.served_hosts.insert("a.test".to_owned());
+    assert!(is_served(&project) && project.config().source.contains("stays open to everyone"));
+
+    assert!(!is_served(&Project::web(SITE)));
+    assert!(is_served(&Project::web(SITE).file("compose.override.yaml", "x-mill: {proxy-labels: convert}")));
 }
 
 #[test]

@@ -10,7 +10,7 @@ use crate::environment::{KEYS, SETTINGS};
 use crate::keys::{self, Rule, Shape};
 
 /// The keys that have no row in a table, with their descriptions and usual values.
-const OWN_KEYS: [(&str, &str, &[&str]); 13] = [
+const OWN_KEYS: [(&str, &str, &[&str]); 14] = [
     ("clean-task", "A service that cleans copied data before the others start.", &[]),
     ("context", "The cluster to deploy to, as `mill context list` names it.", &[]),
     (
@@ -25,6 +25,7 @@ const OWN_KEYS: [(&str, &str, &[&str]); 13] = [
     ("network", "The network mode of all services.", &["private", "mapped"]),
     ("node", "The node on which the service must run.", &[]),
     ("project", "The name of the environment's project.", &[]),
+    ("proxy-labels", "With `convert`, host labels for Traefik or nginx-proxy become routes.", &["convert"]),
     ("publish-ports", "With `false`, `ports` stay closed.", &[]),
     ("task", "With `true`, the service is a task, which runs to completion.", &[]),
     ("variables", "Values for the file's variables.", &[]),

@@ -94,7 +94,7 @@ impl Converter<'_> {
     pub(super) fn refuse_docker_socket(&mut self, origin: Span, service: &Node) {
         let name = program(service);
         let hint = if PROXIES.contains(&name) {
-            "add `x-mill: {docker-socket: drop-service}` to the service: Mill's own proxy then serves the host names of the others"
+            "add `x-mill: {docker-socket: drop-service}` to the service: Mill's own proxy then serves the host names of this project's services, unless this proxy may restrict access to them"
         } else if DOCKER_TOOLS.iter().any(|tool| name.starts_with(tool)) {
             "add `x-mill: {docker-socket: drop-service}` to the service: it only works with Docker"
         } else {
