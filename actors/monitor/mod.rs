@@ -1,5 +1,5 @@
 //! Watches the cluster without a request: records load, judges canaries, sends notifications, ships logs and traces, and
-//! checks the node's network, its backup directory, and for failovers after a boot.
+//! checks the node's network, its backup directory, its Docker Engine, and for failovers after a boot.
 //!
 //! - owns: one job for each of these
 //! - messages from: none
@@ -9,6 +9,7 @@
 //! The jobs and the API read the same [`Observer`]. The functions here know no caller: the API decides who may see their results.
 
 pub mod container_paths;
+mod docker_check;
 pub mod expiry;
 mod failover_check;
 mod load;
@@ -54,6 +55,7 @@ impl Actor for Monitor {
     type Args = Arc<Observer>;
 
     async fn start(ctx: &ActorContext<Self>, observer: Arc<Observer>) -> Result<Self, Crash> {
+        spawn(ctx, &observer, "docker-check", docker_check::DockerCheck::new)?;
         spawn(ctx, &observer, "failover-check", failover_check::FailoverCheck::new)?;
         spawn(ctx, &observer, "load", load::LoadRecorder::new)?;
         spawn(ctx, &observer, "log-shipping", shipping::LogShipping::new)?;

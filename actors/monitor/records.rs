@@ -26,6 +26,8 @@ pub struct Records {
     pub(super) network: watch::Sender<Vec<Warning>>,
     /// The result of the last check of the backup directory.
     pub(super) store: watch::Sender<Option<Warning>>,
+    /// The result of the last check of the node's Docker Engine.
+    pub(super) docker: watch::Sender<Vec<Warning>>,
     pub shipped: ShippingTallies,
 }
 
@@ -34,6 +36,7 @@ impl Records {
     pub fn check_warnings(&self) -> Vec<Warning> {
         let mut warnings = self.network.borrow().clone();
         warnings.extend(self.store.borrow().clone());
+        warnings.extend(self.docker.borrow().clone());
         warnings
     }
 }

@@ -2,15 +2,26 @@
 
 use std::collections::BTreeSet;
 
+use mill_model::adoption::AdoptionChanges;
 use mill_model::volume::ReplicaPath;
-use mill_model::{ImageRef, NodeName, ProjectName, VolumeId};
+use mill_model::{Advice, ImageRef, NodeName, ProjectName, VolumeId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::access::Access;
-use crate::archives::ArchiveTold;
+use crate::archives::{ArchiveAsk, ArchiveTold};
 use crate::endpoint::{Answerer, Effect, EmptyAnswer, Endpoint, Messages, Route};
 use crate::error::Code;
+
+pub(crate) const DOCKER_TWIN: Advice = Advice::mend(
+    "two copies of a database on the same files corrupt them, and clients may write to the copy that you don't use",
+    "stop Docker's containers on the node, and disable the cron job or unit that starts them; check the data if they wrote to a path that Mill's containers use",
+);
+
+pub(crate) const UNFINISHED: Advice = Advice::mend(
+    "the project may be offline, and can't be deployed",
+    "if `mill adopt` is no longer running on the node, run it again with the same arguments",
+);
 
 pub const FIND: Endpoint<ProjectName, (), Vec<DockerProject>> = Endpoint::get(
     "/v1/projects/{project}/docker",
@@ -42,7 +53,29 @@ pub const ASSIGN: Endpoint<VolumeId, ReplicaPath, EmptyAnswer> = Endpoint::put(
 .details("The project must have no containers.")
 .access(Access::Admin);
 
-pub(crate) const ROUTES: &[Route] = &[FIND.route, PREFETCH.route, MIRROR.route, ASSIGN.route];
+pub const RECORD: Endpoint<(), RecordRequest, EmptyAnswer> =
+    Endpoint::put("/v1/adoptions", "Record a step of an adoption")
+        .details("A project's state shows its record.")
+        .access(Access::Admin);
+
+pub const EXPORT: Endpoint<VolumeId, (), Messages<ArchiveAsk, ArchiveTold>> = Endpoint::get(
+    "/v1/projects/{project}/volumes/{volume}/archive",
+    "Read a volume of a project that isn't deployed, over a WebSocket",
+)
+.details("Binary messages carry the chunks of a tar archive.")
+.access(Access::Admin)
+.effect(Effect::Write);
+
+pub(crate) const ROUTES: &[Route] =
+    &[FIND.route, PREFETCH.route, MIRROR.route, ASSIGN.route, RECORD.route, EXPORT.route];
+
+/// The records of the projects that move together.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RecordRequest {
+    /// The new record of each project. `null` deletes one.
+    pub adoptions: AdoptionChanges,
+}
 
 /// A Compose project of which a node's Docker has containers or volumes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -56,6 +89,22 @@ pub struct DockerProject {
     pub written_paths: BTreeSet<String>,
     /// Commands that open its published ports in the node's firewall, which Docker bypasses.
     pub missing_rules: BTreeSet<String>,
+    /// True if one of its containers has run since Mill adopted it from this node.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_run_since_adoption: bool,
+    /// Its networks on which Docker can't start containers.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub blocked_networks: BTreeSet<String>,
+    /// Those that Mill blocks or is about to block, because it runs an adopted project that used them.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub networks_to_block: BTreeSet<String>,
+}
+
+impl DockerProject {
+    /// Returns true once the node has blocked and unblocked the networks as it should.
+    pub fn is_settled(&self) -> bool {
+        self.blocked_networks == self.networks_to_block
+    }
 }
 
 /// An image that a node is to pull.

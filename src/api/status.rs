@@ -74,6 +74,13 @@ const CLOCK_SET: Advice = Advice::mend(
     "check with `timedatectl` that time synchronization is on; the warning clears after a day",
 );
 
+const NODES_APART: Advice = Advice::mend(
+    "other nodes reach both, so neither is marked down, but traffic between the two hangs or fails: the \
+     leader's commands, client requests and connections between services",
+    "allow UDP port 51820 in both directions between the nodes, and all traffic on mill0; without a mesh, \
+     allow TCP 4401, UDP 4401–4402 and 20000–29999; `mill mesh --node NODE` shows each node's view",
+);
+
 const APPARMOR: Advice = Advice::mend(
     "new containers on the node run without the profile `mill-default`",
     "install the package apparmor, version 3 or later, and run `systemctl restart mill`; `mill restart` then confines a service again",
@@ -184,9 +191,13 @@ pub enum Alarm {
     AppArmor,
     /// A long run of a scheduled task holds up the later ones.
     JobStuck,
+    /// Docker runs a project that Mill runs too.
+    DockerTwin,
+    /// A project is between Docker and Mill, and may be offline.
+    AdoptionUnfinished,
 }
 
-mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, StoreBackup, Store, StoreDirectory, Verification, Apart, Runtime, VolumeFull, VolumeCritical, VolumeMissing, VolumeDamaged, VolumeSetAside, VolumeWaits, VolumeStuck, Standby, VolumeUnconfirmed, VolumeDiverged, FileServer, Sealed, DiskFilling, DiskFull, PasswordExpires, ClockSet, Notification, Shipping, PublicDatabase, ContainerPaths, NetworkOverlap, TokenExpires, CaExpires, AppArmor, JobStuck);
+mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, StoreBackup, Store, StoreDirectory, Verification, Apart, Runtime, VolumeFull, VolumeCritical, VolumeMissing, VolumeDamaged, VolumeSetAside, VolumeWaits, VolumeStuck, Standby, VolumeUnconfirmed, VolumeDiverged, FileServer, Sealed, DiskFilling, DiskFull, PasswordExpires, ClockSet, Notification, Shipping, PublicDatabase, ContainerPaths, NetworkOverlap, TokenExpires, CaExpires, AppArmor, JobStuck, DockerTwin, AdoptionUnfinished);
 
 impl Alarm {
     pub const fn as_str(self) -> &'static str {
@@ -225,6 +236,8 @@ impl Alarm {
             Self::TokenExpires => "a token expires",
             Self::CaExpires => "the cluster's CA expires",
             Self::AppArmor => "this node can't load its AppArmor profile",
+            Self::DockerTwin => "Docker runs a second copy of a project",
+            Self::AdoptionUnfinished => "a switch between Docker and Mill isn't finished",
             Self::JobStuck => "a cron job doesn't end",
             Self::ContainerPaths => "a path of the container network is blocked",
             Self::NetworkOverlap => "two networks overlap",
@@ -269,6 +282,8 @@ impl Alarm {
             Self::CaExpires => "ca_expires",
             Self::AppArmor => "apparmor",
             Self::JobStuck => "job_stuck",
+            Self::DockerTwin => "docker_twin",
+            Self::AdoptionUnfinished => "adoption_unfinished",
             Self::ContainerPaths => "container_paths",
             Self::NetworkOverlap => "network_overlap",
         }
@@ -290,6 +305,8 @@ impl Alarm {
                 | Self::FileServer
                 | Self::Sealed
                 | Self::DiskFull
+                | Self::DockerTwin
+                | Self::AdoptionUnfinished
         )
     }
 
@@ -324,12 +341,7 @@ impl Alarm {
                  is closed. Replace a custom certificate with `mill cert add`",
             ),
             Self::Backup => backups::FILE_NOT_WRITTEN,
-            Self::Apart => Advice::mend(
-                "other nodes reach both, so neither is marked down, but traffic between the two hangs or fails: the \
-                 leader's commands, client requests and connections between services",
-                "allow UDP port 51820 in both directions between the nodes, and all traffic on mill0; without a mesh, \
-                 allow TCP 4401, UDP 4401–4402 and 20000–29999; `mill mesh --node NODE` shows each node's view",
-            ),
+            Self::Apart => NODES_APART,
             Self::Runtime => Advice::mend(
                 "containers keep running, but the node gets no new replicas, and after 30 seconds its replicas are replaced on other nodes",
                 "run `systemctl restart containerd` on the node, which keeps containers running; `mill doctor` there shows details",
@@ -355,6 +367,8 @@ impl Alarm {
             Self::CaExpires => CA_EXPIRES,
             Self::AppArmor => APPARMOR,
             Self::JobStuck => crate::tasks::JOB_STUCK,
+            Self::DockerTwin => crate::adoption::DOCKER_TWIN,
+            Self::AdoptionUnfinished => crate::adoption::UNFINISHED,
             Self::ContainerPaths => CONTAINER_PATHS,
             Self::NetworkOverlap => NETWORK_OVERLAP,
             Self::Shipping => crate::shipping::UNSHIPPED,

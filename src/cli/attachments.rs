@@ -27,12 +27,14 @@ pub(super) struct Contents {
 }
 
 /// Reads a config's files, which are relative to `folder`, and gives them to it. Those in `large` become images at any size.
+/// `stored` returns the files below a path that this machine lacks.
 pub(super) fn attach(
     config: &mut ValidConfig,
     folder: &Path,
     large: &BTreeSet<String>,
+    stored: &dyn Fn(&Path) -> Vec<FileEntry>,
 ) -> Result<Contents, Diagnostics> {
-    let contents = read(&config.spec.name, folder, &config.sources(), large);
+    let contents = read(&config.spec.name, folder, &config.sources(), large, stored);
     config.attach(&contents.files, &contents.images, &contents.unread).map(|()| contents)
 }
 
@@ -41,17 +43,27 @@ fn read(
     folder: &Path,
     sources: &BTreeSet<&str>,
     large: &BTreeSet<String>,
+    stored: &dyn Fn(&Path) -> Vec<FileEntry>,
 ) -> Contents {
     let mut contents = Contents::default();
     for &source in sources {
         let path = folder.join(source);
         let listing = LocalFiles::list(&path);
         let needs_image = listing.as_ref().is_ok_and(|files| files.need_image() || large.contains(source));
+        let stored = stored(&path);
+        if needs_image && let Some(file) = stored.first() {
+            let reason = format!(
+                "it is too large to get the server's {} from the cluster; copy that file here",
+                file.name
+            );
+            contents.unread.insert(source.to_owned(), reason);
+            continue;
+        }
         if let Some(image) = needs_image.then(|| placeholder(project, source)).flatten() {
             contents.images.insert(source.to_owned(), image);
             continue;
         }
-        match (read_one(&path), listing) {
+        match (read_with(&path, stored), listing) {
             (Ok(entries), _) => _ = contents.files.insert(source.to_owned(), entries),
             (Err(_), Err(error @ (LocalFilesError::TooLarge | LocalFilesError::Whiteout(_)))) => {
                 contents.unread.insert(source.to_owned(), error.to_string());
@@ -68,6 +80,14 @@ fn placeholder(project: &ProjectName, source: &str) -> Option<ImageRef> {
     let stem = likeness(&source.chars().take(PATH_CHARS_MAX).collect::<String>());
     let name = format!("files-{}-{:.6}", stem.as_deref().unwrap_or("project"), digest.hex());
     Some(ImageRef::pushed(&Workload { project: project.clone(), name: name.parse().ok()? }).pinned(digest))
+}
+
+/// Reads a path, and adds files that it lacks. With those it needn't exist.
+pub(super) fn read_with(path: &Path, mut more: Vec<FileEntry>) -> Result<Vec<FileEntry>, String> {
+    if more.is_empty() || path.exists() {
+        more.extend(read_one(path)?);
+    }
+    Ok(more)
 }
 
 pub(super) fn read_one(path: &Path) -> Result<Vec<FileEntry>, String> {
@@ -138,7 +158,7 @@ mod tests {
         symlink(".", at("loop/again")).unwrap();
         let sources = ["conf", "conf/sites/a", "large", "loop", "missing", "/dev/null"].into();
         let Contents { files: read, images, unread } =
-            read(&"shop".parse().unwrap(), folder.path(), &sources, &BTreeSet::new());
+            read(&"shop".parse().unwrap(), folder.path(), &sources, &BTreeSet::new(), &|_| vec![]);
         assert_eq!(images.keys().collect::<Vec<_>>(), ["large"]);
         let entry = |name: &str| FileEntry {
             name: name.to_owned(),

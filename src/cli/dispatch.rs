@@ -98,7 +98,7 @@ impl Command {
 #[expect(clippy::too_many_lines, reason = "a table, in which each command stands once")]
 pub(super) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, command: &Command) -> Result<(), CliError> {
     match command {
-        Command::Up(args) => up::run(ui, invocation, args).await,
+        Command::Up(args) => Box::pin(up::run(ui, invocation, args)).await,
         Command::Down(args) => down::run(ui, invocation, args).await,
         Command::Adopt(args) => adopt::run(ui, invocation, args).await,
         Command::Compose(args) => compose::run(ui, invocation, args).await,
@@ -106,7 +106,7 @@ pub(super) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, command: &Comm
         Command::Maintenance(args) => maintenance::run(ui, invocation, args).await,
         Command::Image(args) => commands::image::run(ui, invocation, args).await,
         Command::Plan(args) => plan::run(ui, invocation, args).await,
-        Command::Deploy(args) => deploy::run(ui, invocation, args).await,
+        Command::Deploy(args) => Box::pin(deploy::run(ui, invocation, args)).await,
         Command::Doctor(_) => doctor::run(ui, invocation).await,
         Command::Completions(args) => complete::run(ui, args),
         Command::Version(_) => version::run(ui, invocation).await,

@@ -197,7 +197,15 @@ async fn each_command_asks_what_it_should() {
             vec![services, r#"POST /v1/projects/shop/services/web/scale {"replicas":3}"#, progress],
         ),
         ("scale web=3 -d", vec![services, r#"POST /v1/projects/shop/services/web/scale {"replicas":3}"#]),
-        ("undeploy shop --yes", vec![projects, "DELETE /v1/projects/shop {}", progress]),
+        (
+            "undeploy shop --yes",
+            vec![
+                projects,
+                "DELETE /v1/projects/shop {}",
+                progress,
+                "GET /v1/projects/shop/state?consistent=true",
+            ],
+        ),
         ("events --audit --since-id 1", vec!["GET /v1/audit?follow=false&since_id=1"]),
         ("events --audit -n 1", vec!["GET /v1/audit?follow=false"]),
         ("token list", vec!["GET /v1/tokens"]),

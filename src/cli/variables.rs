@@ -15,7 +15,12 @@ use crate::exit::Exit;
 pub(crate) const SECRET: &str = "mill.variables";
 
 fn secret_of(project: &ProjectName) -> Result<SecretId, CliError> {
-    let name = SecretName::new(SECRET).map_err(|error| CliError::new(Exit::Failed, error.to_string()))?;
+    secret_named(project, SECRET)
+}
+
+/// Returns the ID of one of the secrets that the command line keeps for a project.
+pub(crate) fn secret_named(project: &ProjectName, name: &str) -> Result<SecretId, CliError> {
+    let name = SecretName::new(name).map_err(|error| CliError::new(Exit::Failed, error.to_string()))?;
     Ok(SecretId::of_project(project.clone(), name))
 }
 

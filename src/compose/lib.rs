@@ -115,6 +115,8 @@ pub struct LocalFile {
     pub mode: u32,
     pub uid: u32,
     pub gid: u32,
+    /// True if it was read on a node, so that its owner means something to a container there.
+    pub is_from_node: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -172,6 +174,10 @@ pub struct Request {
     pub production_data: Vec<PathBuf>,
     /// The hosts of the project's deployed routes, if it [drops a proxy](Model::drops_proxy).
     pub served_hosts: BTreeSet<String>,
+    /// The node's directories that stand for Docker's volumes, by their names there, before an adoption has recorded them.
+    pub shared_volumes: BTreeMap<String, String>,
+    /// The files that every checkout has. A small read-only directory with one of them is uploaded even from the only node.
+    pub committed_files: BTreeSet<PathBuf>,
 }
 
 /// The images that a command builds.

@@ -15,8 +15,8 @@ use crate::report::{FatalError, FileKind, Findings, Report};
 use crate::substitute::VariableUse;
 use crate::tree::{Map, Node, Scalar, Value};
 use crate::{
-    BuildPolicy, DomainRequest, Environment, EnvironmentKind, Environments, Files, PathKind, Purpose,
-    Request, Variables, hook_owner,
+    BuildPolicy, DockerSocket, DomainRequest, Environment, EnvironmentKind, Environments, Files, PathKind,
+    Purpose, Request, Variables, hook_owner,
 };
 
 /// A project with its files merged, its variables replaced and all values in their long form.
@@ -40,6 +40,8 @@ pub struct Model {
     pub(crate) production_paths: Vec<PathBuf>,
     pub(crate) production_data: Vec<PathBuf>,
     pub(crate) served_hosts: BTreeSet<String>,
+    pub(crate) shared_volumes: BTreeMap<String, String>,
+    pub(crate) committed_files: BTreeSet<PathBuf>,
     pub(crate) env_file: LocalVariables,
     /// The files that the variables were read from.
     pub(crate) env_paths: Vec<String>,
@@ -65,6 +67,7 @@ struct VariableSources<'a> {
 impl Model {
     pub(crate) fn new(project: Project, request: &Request, files: &dyn Files, report: Report) -> Self {
         let Project { name, directory, tree, variables, notes, environments, overlay, env_file } = project;
+        let adoption = request.deployed.adoption.as_ref();
         let mut model = Self {
             purpose: request.purpose,
             builds: request.builds,
@@ -83,11 +86,14 @@ impl Model {
             production_paths: request.production_paths.clone(),
             production_data: request.production_data.clone(),
             served_hosts: request.served_hosts.clone(),
+            shared_volumes: adoption.map_or(&request.shared_volumes, |it| &it.shared_volumes).clone(),
+            committed_files: request.committed_files.clone(),
             environments,
             env_file,
             report,
         };
-        model.drop_docker_socket(request.docker_socket);
+        let recorded = adoption.and_then(|it| DockerSocket::from_word(it.source.docker_socket.as_ref()?));
+        model.drop_docker_socket(request.docker_socket.or(recorded));
         if request.purpose == Purpose::Deploy {
             model.settle_pull_policies(files, &request.unpullable);
         }
@@ -196,6 +202,20 @@ impl Model {
     /// The names of the files that were read, the first Compose file first.
     pub fn file_names(&self) -> Vec<&str> {
         self.report.names()
+    }
+
+    /// The paths of the Compose files that were read, also of included ones.
+    pub fn compose_files(&self) -> BTreeSet<PathBuf> {
+        self.report.paths(FileKind::Compose)
+    }
+
+    /// The paths of the files of variables that were read, except `.env` and those of `--env-file`.
+    pub fn service_env_files(&self) -> BTreeSet<PathBuf> {
+        let mut paths = self.report.paths(FileKind::Variables);
+        paths.retain(|path| {
+            *path != self.directory.join(".env") && !self.env_paths.iter().any(|own| Path::new(own) == path)
+        });
+        paths
     }
 
     /// Errors and warnings of reading, without those of converting.

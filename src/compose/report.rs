@@ -123,6 +123,11 @@ impl Report {
         self.files.iter().map(|file| file.name.as_str()).filter(|name| seen.insert(*name)).collect()
     }
 
+    pub(crate) fn paths(&self, kind: FileKind) -> BTreeSet<PathBuf> {
+        let own = self.files.iter().filter(|file| file.kind == kind);
+        own.map(|file| paths::absolute(&file.name, &self.working_directory)).collect()
+    }
+
     /// Returns the text that stands at a place.
     pub(crate) fn written(&self, span: Span) -> &str {
         let part = |file| SourceFile::part(file, span);

@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet, Vector};
+use mill_model::adoption::Adoption;
 use mill_model::compose::ProjectOrigin;
 use mill_model::names::ReceiverName;
 use mill_model::spec::Place;
@@ -106,6 +107,8 @@ pub struct Cluster {
     pub written_paths: Vector<(ProjectName, String)>,
     /// The images that were pulled for services which aren't deployed, the oldest first.
     pub(crate) pulls: Vector<(ProjectName, BTreeMap<WorkloadName, ImageRef>)>,
+    /// The projects that were taken over from Docker.
+    pub adoptions: OrdMap<ProjectName, Adoption>,
     /// Images that were pushed to the cluster.
     pub images: OrdMap<ImageId, PushedImage>,
     /// Certificates of the hosts that routes name.
@@ -194,6 +197,7 @@ impl Default for Cluster {
             deletions: OrdMap::new(),
             former_data: Vector::new(),
             pulls: Vector::new(),
+            adoptions: OrdMap::new(),
             images: OrdMap::new(),
             certificates: Arc::default(),
             settings: ClusterSettings::default(),

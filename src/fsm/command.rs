@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use mill_model::adoption::AdoptionChanges;
 use mill_model::compose::ProjectOrigin;
 use mill_model::grant::Grant;
 use mill_model::maintenance::Maintenance;
@@ -206,6 +207,8 @@ pub enum Command {
     SetShipping(Option<Shipping>),
     /// Records the Compose project from which a project is deployed.
     SetOrigin(ProjectName, ProjectOrigin),
+    /// Replaces the records of projects that move from Docker together.
+    SetAdoptions(AdoptionChanges),
     /// Records the pinned images of services that aren't deployed.
     RecordPulls(ProjectName, BTreeMap<WorkloadName, ImageRef>),
     /// Deletes the volumes, secrets, images and certificates of a project of which nothing runs, and forgets it.

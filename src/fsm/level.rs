@@ -61,6 +61,7 @@ use crate::{DataCommand, NewDeploy};
 ///     Variables in origins. Domains that outlast a project's volumes.
 /// 28. Volumes that become shared while they are used. Histories that keep their releases. The order of slots.
 ///     Origins of data. Deploys that renew anonymous volumes, or name their backups. Pulls before a deploy.
+///     Records of adoptions.
 pub const LEVEL: u32 = 28;
 
 /// The first at which a node may say what it is known by in the mesh.
@@ -295,6 +296,9 @@ pub const DEPLOY_BACKUPS: u32 = 28;
 /// The first level at which the pull of a service that isn't deployed is recorded.
 pub const PULLS: u32 = 28;
 
+/// The first level at which the cluster records an adoption.
+pub const ADOPTION_RECORDS: u32 = 28;
+
 /// Levels before this one have no cluster any more: what they know isn't told apart from it.
 const OLDEST: u32 = 2;
 
@@ -314,6 +318,7 @@ impl Command {
             Self::SpawnTask { spec, .. } => task_level(spec),
             Self::SetMaintenance(..) => MAINTENANCE,
             Self::RecordPulls(..) => PULLS,
+            Self::SetAdoptions(_) => ADOPTION_RECORDS,
             Self::SetOrigin(_, origin) => origin_level(origin),
             Self::PurgeProject { keeps_secrets: true, .. } => KEPT_SECRETS,
             Self::PurgeProject { .. } | Self::ExpireProject(_) => PREVIEWS,

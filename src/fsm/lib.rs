@@ -11,6 +11,7 @@
 //! - An entry above this binary's [`level`] halts applying ([`Halt`]): a replicated machine must not skip.
 
 pub mod access;
+mod adoption;
 pub mod alloc;
 pub mod anonymous;
 pub mod backup;

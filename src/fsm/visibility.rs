@@ -79,6 +79,7 @@ impl Cluster {
             self.events.iter().filter(|event| event.kind.project().is_none_or(sees)).cloned().collect();
         self.projects = kept(&self.projects, |name, _| sees(name));
         self.origins = kept(&self.origins, |name, _| sees(name));
+        self.adoptions = kept(&self.adoptions, |name, _| sees(name));
         self.storage = kept(&self.storage, |name, _| sees(name));
         self.deploys = kept(&self.deploys, |_, deploy| sees(&deploy.project));
         self.allocs = kept(&self.allocs, |_, alloc| sees(&alloc.workload.project));

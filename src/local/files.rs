@@ -80,3 +80,13 @@ async fn run_blocking(work: Box<dyn FnOnce() + Send>) -> io::Result<()> {
         },
     }
 }
+
+/// Writes a whole tree to its disk, with all else on that file system.
+///
+/// # Errors
+/// The disk's.
+pub fn sync_tree(directory: &Path) -> io::Result<()> {
+    #[cfg(target_os = "linux")]
+    rustix::fs::syncfs(File::open(directory)?)?;
+    sync(directory)
+}

@@ -4,7 +4,8 @@
 //! The checkout may come from an archive or be writable by a container, and its `.git/config` can name programs. None of them
 //! is run: no file system monitor, no filter, no transport, and nothing of a submodule.
 
-use std::path::Path;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -13,6 +14,9 @@ use tokio::process::Command;
 
 /// Time for each call of `git`. A deploy continues without its commit rather than wait for a slow file system.
 const DEADLINE: Duration = Duration::from_secs(5);
+
+/// Lets root read a user's checkout. It is only for commands that read objects, and so run nothing of the checkout.
+const ANY_OWNER: &str = "safe.directory=*";
 
 /// The relation of a checkout to another commit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,6 +55,19 @@ pub async fn ancestry(directory: &Path, other: &Commit) -> Option<Ancestry> {
     }
     let is_shallow = git(directory, &["rev-parse", "--is-shallow-repository"]).await?;
     (is_shallow.trim() == "false").then_some(Ancestry::Lacks)
+}
+
+/// Lists the files below a directory that its commit has, relative to it. `None` if Git is missing or tracks none.
+pub async fn committed_files(directory: &Path) -> Option<BTreeSet<PathBuf>> {
+    let names = git(directory, &["-c", ANY_OWNER, "ls-tree", "-r", "-z", "--name-only", "HEAD"]).await?;
+    Some(names.split_terminator('\0').map(PathBuf::from).collect::<BTreeSet<_>>())
+        .filter(|all| !all.is_empty())
+}
+
+/// Returns true if the commit has a file with this content, apart from its line ends. `name` is relative to the directory.
+pub async fn is_committed(directory: &Path, name: &str, content: &[u8]) -> bool {
+    let committed = git(directory, &["-c", ANY_OWNER, "cat-file", "blob", &format!("HEAD:./{name}")]).await;
+    committed.is_some_and(|text| text.lines().eq(String::from_utf8_lossy(content).lines()))
 }
 
 /// Runs `git status` without the filters of the checkout's own configuration. The user's, such as Git LFS, still apply.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::adoption::Adoption;
 use crate::choices::DeployChoices;
 use crate::names::{VolumeName, WorkloadName};
 use crate::spec::{Lifecycle, NetworkMode};
@@ -179,6 +180,9 @@ pub struct DeployedProject {
     /// The parts of its files that aren't deployed. Absent until all nodes have Mill 0.3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub choices: Option<DeployChoices>,
+    /// Present if it was adopted from Docker, or is being adopted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub adoption: Option<Box<Adoption>>,
 }
 
 /// The storage and the secrets of a deployed service or task.
@@ -213,6 +217,7 @@ impl DeployedProject {
             == Self {
                 revision: self.revision,
                 choices: self.choices.clone(),
+                adoption: self.adoption.clone(),
                 has_one_node: self.has_one_node,
                 taken_ports: self.taken_ports.clone(),
                 built: self.built.clone(),

@@ -4,6 +4,7 @@
 //! misspelt, a size that knows its unit), so that no room checks twice.
 
 pub mod access;
+pub mod adoption;
 pub mod advice;
 pub mod alloc;
 pub mod backup;

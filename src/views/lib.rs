@@ -1,5 +1,6 @@
 //! Shows the replicated state in the shapes of the API: pure functions, one file per shape.
 
+mod adoptions;
 pub mod allocs;
 pub mod backups;
 pub mod data_risks;

@@ -21,16 +21,8 @@ use crate::{exposure, projects};
 pub fn of(cluster: &Cluster, project: &ProjectName, here: &NodeName) -> DeployedProject {
     let spec = last_spec(cluster, project);
     let workloads = || spec.iter().flat_map(ProjectSpec::workloads);
-    let named: Vec<_> = cluster
-        .volumes
-        .iter()
-        .filter(|(id, volume)| {
-            id.project == *project
-                && !volume.is_deleted
-                && volume.owner.is_none()
-                && volume.directory.is_none()
-        })
-        .collect();
+    let own = cluster.volumes.iter().filter(|(id, volume)| id.project == *project && !volume.is_deleted);
+    let named: Vec<_> = own.filter(|(_, it)| it.owner.is_none() && it.directory.is_none()).collect();
     let elsewhere = named.iter().filter(|(_, volume)| volume.node_name != *here);
     let secrets = cluster.secrets().filter(|(id, _)| id.scope.project() == Some(project));
     let mut state = DeployedProject {
@@ -79,6 +71,7 @@ pub fn of(cluster: &Cluster, project: &ProjectName, here: &NodeName) -> Deployed
         lacks_host_options: cluster.level < HOST_OPTIONS,
         lacks_run_actions: cluster.level < RUN_ACTIONS,
         lacks_renewals: cluster.level < RENEWALS,
+        adoption: cluster.adoptions.get(project).cloned().map(Box::new),
         taken_ports: BTreeSet::new(),
         built: built(cluster, project),
         defaults: spec

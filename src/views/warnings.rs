@@ -103,6 +103,7 @@ pub fn of_cluster(view: &View<'_>, now: Timestamp) -> Vec<Warning> {
     all.extend(crate::exposure::public_databases(view.cluster));
     all.extend(crate::missing_data::warnings(view.cluster));
     all.extend(crate::stuck_jobs::warnings(view.cluster, now));
+    all.extend(crate::adoptions::warnings(view.cluster));
     all.extend(crate::standbys::warnings(view, now));
     for [one, other] in view.pairs_apart() {
         let pair = format!("{one} and {other}");

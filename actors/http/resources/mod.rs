@@ -1,7 +1,7 @@
 //! Holds the handlers of the API, one file for each resource. `serve` in each connects them with their routes.
 
 mod actors;
-mod adoption;
+pub(crate) mod adoption;
 mod backup_schedule;
 pub(crate) mod backups;
 mod builders;
@@ -98,6 +98,7 @@ pub(super) fn router() -> Router {
         transfers::serve,
         volumes::serve,
         streams::archives::serve,
+        streams::exports::serve,
         streams::imports::serve,
         adoption::serve,
         streams::events::serve,

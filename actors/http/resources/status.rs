@@ -3,6 +3,7 @@
 use mill_actors::monitor::expiry;
 use mill_api::status::{self, Alarm, Status};
 use mill_fsm::Cluster;
+use mill_model::ProjectName;
 
 use super::{top, volumes};
 use crate::caller::Caller;
@@ -30,20 +31,23 @@ async fn status(Call { server, caller, cluster, .. }: Call) -> Answer<Status> {
     Ok(status)
 }
 
-/// The results of each node's checks of its network and its backup directory.
+/// The results of each node's checks of its network, its backup directory and its Docker Engine.
 async fn check_warnings(server: &Server, cluster: &Cluster, caller: &Caller) -> Vec<String> {
     let others = server
         .ask_others(cluster, caller, |api, _| async move { api.call(status::PROBLEMS, &(), &()).await })
         .await;
-    let kinds = [Alarm::ContainerPaths, Alarm::NetworkOverlap, Alarm::StoreDirectory].map(Alarm::kind);
+    let is_visible = |project: Option<&ProjectName>| project.is_none_or(|project| caller.role.sees(project));
+    let kinds = [Alarm::ContainerPaths, Alarm::NetworkOverlap, Alarm::StoreDirectory, Alarm::DockerTwin]
+        .map(Alarm::kind);
     let others = others
         .into_iter()
         .flat_map(|page| page.problems)
-        .filter(|problem| kinds.contains(&problem.kind.as_str()));
+        .filter(|problem| kinds.contains(&problem.kind.as_str()) && is_visible(problem.project.as_ref()));
     server
         .records
         .check_warnings()
         .iter()
+        .filter(|warning| is_visible(warning.project.as_ref()))
         .map(ToString::to_string)
         .chain(others.map(|problem| problem.what))
         .collect()

@@ -11,6 +11,7 @@ mod elsewhere;
 pub(super) mod events;
 pub(super) mod exec;
 mod exited_files;
+pub(super) mod exports;
 pub(super) mod forward;
 pub(super) mod imports;
 mod log_selection;

@@ -9,6 +9,10 @@ start_project() {
     printf 'FROM %s/busybox:debian\nCOPY order /site/cgi-bin/\nVOLUME /cache\n' "$REGISTRY" >image/Dockerfile
     docker build --quiet --tag only-on-this-server image >/dev/null
     compose up -d --wait
+    send_orders
+}
+
+send_orders() {
     touch confirmed
     for number in $(seq 9999); do
         [ "$(curl -sm 2 "10.77.0.1:8080/cgi-bin/order?$number")" = ok ] && echo "$number"
@@ -36,11 +40,13 @@ docker_state() {
     docker inspect --format '{{.State.Running}} {{.HostConfig.RestartPolicy.Name}}' $(docker ps --all --quiet) | uniq
 }
 
-# Sends the signal $1 to an adoption when it prints $2.
+# Sends the signal $1 to an adoption when it prints $2. Further arguments are its own.
 interrupt_at() {
+    signal=$1 step=$2
+    shift 2
     : >log
-    engine adopt --yes >log 2>&1 &
-    timeout 60 sh -c "until grep -q '$2' log; do sleep 0.01; done" || cat log
-    kill -s "$1" $!
+    engine adopt --yes "$@" >log 2>&1 &
+    timeout 60 sh -c "until grep -q '$step' log; do sleep 0.01; done" || cat log
+    kill -s "$signal" $!
     wait $!
 }

@@ -46,5 +46,6 @@ pub(crate) async fn run(
     let what = count(all, "service");
     ui.confirm(&format!("Stop and remove project {} with its {what}?", project.name), args.yes)?;
     let deploy = api.undeploy(&project.name).await?;
-    follow::begun(ui, api, &deploy, args.detach).await
+    follow::begun(ui, api, &deploy, args.detach).await?;
+    if args.detach { Ok(()) } else { crate::project::twin::release(ui, api, &project.name).await }
 }

@@ -365,7 +365,7 @@ mod tests {
             ("compose run", "name"),
             ("halt", "name"),
             ("image push", "name"),
-            ("adopt", "name"),
+            ("adopt", "names"),
             ("init", "name"),
             ("cert remove", "host"),
             ("dns", "name"),

@@ -8,11 +8,16 @@ use mill_api::names::closest;
 use mill_api::secrets::Value;
 use mill_api::tokens::WHOAMI;
 use mill_api::{Api, ClientError, Code};
-use mill_compose::{Conversion, ConvertOptions, EnvironmentKind, Findings, Model, Request, ServiceSummary};
+use mill_compose::{
+    Conversion, ConvertOptions, EnvironmentKind, Files as _, Findings, Model, PathKind, Request,
+    ServiceSummary,
+};
 use mill_config::{Diagnostics, Source, ValidConfig};
+use mill_model::adoption::AdoptionStage;
 use mill_model::choices::DeployChoices;
 use mill_model::compose::ProjectOrigin;
 
+use super::stored_files::{self, ServerFiles, name_in, path_in, text_digest};
 use super::{ComposeChanges, Disk};
 use crate::error::CliError;
 use crate::invocation::Invocation;
@@ -26,6 +31,10 @@ pub(crate) struct ComposeFiles {
     pub(crate) disk: Disk,
     /// True if a first deploy is to leave out the files for development. The look-up clears it for any other deploy.
     pub(crate) proposes_choices: bool,
+    /// True if they are read as Docker has read them, whatever an earlier adoption has stored.
+    pub(crate) is_adoption: bool,
+    /// Those that an adoption has stored. The look-up reads them.
+    pub(crate) server_files: Option<ServerFiles>,
 }
 
 /// A project that can be deployed.
@@ -33,6 +42,8 @@ pub(crate) struct ComposeFiles {
 pub(crate) struct ComposeProject {
     pub(crate) model: Model,
     pub(crate) conversion: Conversion,
+    pub(crate) disk: Disk,
+    pub(crate) server_files: Option<ServerFiles>,
 }
 
 impl ComposeFiles {
@@ -44,7 +55,13 @@ impl ComposeFiles {
             environment: invocation.environment().cloned(),
             ..Request::default()
         };
-        Self { request, disk: Disk::default(), proposes_choices: false }
+        Self {
+            request,
+            disk: Disk::default(),
+            proposes_choices: false,
+            is_adoption: false,
+            server_files: None,
+        }
     }
 
     pub(crate) fn change(&mut self, changes: &ComposeChanges) {
@@ -67,7 +84,7 @@ impl ComposeFiles {
 
     /// Asks the cluster for the project's state and variables, which later reads take into account. Returns false if the node is too old to tell.
     pub(crate) async fn look_up(&mut self, invocation: &Invocation) -> Result<bool, CliError> {
-        let model = self.read()?;
+        let model = self.read().or_else(|error| self.read_present_files().ok_or(error))?;
         let Some(project) = model.project() else { return Ok(true) };
         let is_undefined = model.environment().is_some_and(|it| it.kind == EnvironmentKind::Undefined);
         let api = invocation.api()?;
@@ -84,12 +101,69 @@ impl ComposeFiles {
         self.request.deployed = state;
         self.propose_choices(&model);
         add_production_paths(&mut self.request, &api, invocation.shell(), &model).await?;
-        self.request.stored = Box::pin(variables::for_model(&api, &project, &self.read()?)).await?;
+        if !self.is_adoption && self.request.deployed.has_secret(stored_files::SECRET) {
+            self.add_server_files(ServerFiles::load(&api, &project).await?, &model, invocation)?;
+        }
+        let is_adopted_again = self.is_adoption
+            && self.request.deployed.adoption.take_if(|it| it.stage >= AdoptionStage::Adopted).is_some();
+        if is_adopted_again {
+            self.request.deployed.choices.iter_mut().for_each(|choices| choices.skips_env_file = false);
+        } else {
+            self.request.stored = Box::pin(variables::for_model(&api, &project, &self.read()?)).await?;
+        }
         if self.read()?.drops_proxy() {
             let routes = api.routes().await?.into_iter().filter(|route| route.service.project == project);
             self.request.served_hosts = routes.map(|route| route.host).collect();
         }
         Ok(true)
+    }
+
+    /// Reads the project without the named override files that are missing. The cluster may have those.
+    fn read_present_files(&self) -> Option<Model> {
+        let mut request = self.request.clone();
+        let mut overrides = request.files.split_off(request.files.len().min(1));
+        overrides.retain(|file| self.disk.kind(&request.working_directory.join(file)) != PathKind::Missing);
+        request.files.append(&mut overrides);
+        mill_compose::read(&request, &self.disk).ok()
+    }
+
+    /// Completes a checkout with the files that only the server had, and reads the Compose files that the server has read.
+    fn add_server_files(
+        &mut self,
+        server: ServerFiles,
+        model: &Model,
+        invocation: &Invocation,
+    ) -> Result<(), CliError> {
+        let directory = model.directory();
+        let source = self.request.deployed.adoption.as_ref().map(|it| it.source.clone()).unwrap_or_default();
+        if !invocation.connection().is_on_node() || directory != Path::new(&source.directory) {
+            self.disk.stored = server.missing_in(directory);
+        }
+
+        let relocate =
+            |file: &String| path_in(directory, &name_in(Path::new(&source.directory), Path::new(file)));
+        let files: Vec<PathBuf> = source.files.iter().map(relocate).collect();
+        let is_default =
+            self.request.files.is_empty() && model.environment().is_none() && !server.required.is_empty();
+        let named = self.request.files.clone();
+        if is_default
+            && files.first() == self.first().as_ref()
+            && files.iter().all(|file| self.disk.kind(file) == PathKind::File)
+            && !self.request.find_files(&self.disk).starts_with(&files)
+        {
+            self.request.files = files;
+        }
+
+        // Any deployer can write the secret, and a Compose file acts with the rights of its deployer.
+        for path in self.read()?.compose_files() {
+            let Some(file) = self.disk.stored.get(&path) else { continue };
+            if !source.digests.contains(&text_digest(&file.content)?) {
+                self.disk.stored.remove(&path);
+                self.request.files.clone_from(&named);
+            }
+        }
+        self.server_files = Some(server);
+        Ok(())
     }
 
     fn propose_choices(&mut self, model: &Model) {
@@ -122,14 +196,21 @@ impl ComposeFiles {
         if findings.has_errors() {
             return Err(self.wrong(findings));
         }
-        let project = ComposeProject { model, conversion };
+        let project = ComposeProject {
+            model,
+            conversion,
+            disk: self.disk.clone(),
+            server_files: self.server_files.clone(),
+        };
         let (file, text) = (self.name(), &project.conversion.source);
         let wrong = |complaints| self.wrong(project.locate(&complaints));
         let mut parsed =
             mill_config::parse(&Source { file: &file, text, default_project: None }).map_err(wrong)?;
-        let contents =
-            attachments::attach(&mut parsed, project.model.directory(), &project.conversion.large_files)
-                .map_err(wrong)?;
+        let directory = project.model.directory();
+        // The stored files are known by paths without `..`.
+        let stored = |path: &Path| self.disk.stored_entries(&path_in(directory, &name_in(directory, path)));
+        let contents = attachments::attach(&mut parsed, directory, &project.conversion.large_files, &stored)
+            .map_err(wrong)?;
         let secrets = project
             .conversion
             .secrets

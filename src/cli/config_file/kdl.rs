@@ -65,7 +65,8 @@ impl ConfigText {
             .hint("omit `--project`, or change the file"));
         }
         let Contents { files, images: file_images, .. } =
-            attachments::attach(&mut parsed, self.directory(), &BTreeSet::new()).map_err(wrong)?;
+            attachments::attach(&mut parsed, self.directory(), &BTreeSet::new(), &|_| vec![])
+                .map_err(wrong)?;
         let default_project = default_project.unwrap_or_else(|| parsed.spec.name.clone());
         Ok((DeployRequest { files, file_images, ..DeployRequest::new(text, file, default_project) }, parsed))
     }

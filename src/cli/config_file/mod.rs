@@ -9,6 +9,7 @@ mod kdl;
 mod ports;
 mod pull;
 mod source;
+pub(crate) mod stored_files;
 #[cfg(test)]
 mod tests;
 

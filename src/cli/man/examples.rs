@@ -157,6 +157,8 @@ const EXAMPLES: [(&str, &[Example]); 126] = [
         &[
             ("mill adopt shop --dry-run", "Show what an adoption of Docker's project shop would do."),
             ("mill adopt shop", "Take it over, with its images and data."),
+            ("mill adopt edge shop blog", "Take over a proxy and the projects behind it, in one switch."),
+            ("mill adopt --undo shop", "Return the project to Docker, with its present data."),
         ],
     ),
     ("reboot", &[("mill reboot --all", "Reboot every node, one at a time.")]),

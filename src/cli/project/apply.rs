@@ -14,7 +14,7 @@ use super::plan::{Plan, Step};
 use super::planner::BegunDeploy;
 use super::policy::{Action, Audience};
 use super::review::{self, Review};
-use super::{changes, exited, forecast, server_files};
+use super::{changes, exited, forecast};
 use crate::config_file::Deployment;
 use crate::error::CliError;
 use crate::exit::Exit;
@@ -57,7 +57,7 @@ pub(super) async fn deploy(
     plan: Plan,
     review: &mut Review,
 ) -> Result<BegunDeploy, CliError> {
-    let Plan { mut deployment, builds, steps, findings, forecast, .. } = plan;
+    let Plan { mut deployment, builds, steps, findings, forecast, server_files, .. } = plan;
     let has_builds = !builds.is_empty();
     builds.run(ui, api, &mut deployment).await?;
 
@@ -82,8 +82,8 @@ pub(super) async fn deploy(
     }
     run_steps(ui, api, &deployment, &steps).await?;
     let mut deploy = api.deploy(&deployment.request).await.map_err(|error| deployment.refused(error))?;
-    if review.has_accepted(FindingKind::ServerFiles) {
-        server_files::forget(api, &deployment).await?;
+    if let Some(files) = server_files {
+        files.save(api, &deployment.spec.name).await?;
     }
     deployment.locate_warnings(&mut deploy.warnings);
     if !ui.json {

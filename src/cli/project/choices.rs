@@ -113,7 +113,11 @@ impl Proposal {
 pub(super) fn reminders(deployment: &Deployment) -> Vec<Finding> {
     let Some(project) = &deployment.compose else { return vec![] };
     let mut findings = vec![];
-    if let Some(name) = deployment.remote_override.as_ref().and_then(|path| path.file_name()) {
+    let is_from_server =
+        |name: &str| project.server_files.as_ref().is_some_and(|it| it.required.contains(name));
+    if let Some(name) = deployment.remote_override.as_ref().and_then(|path| path.file_name())
+        && !is_from_server(&name.to_string_lossy())
+    {
         let message = format!(
             "{} is deployed to a remote cluster; to leave it out, pass `-f {}` or define an environment",
             name.display(),

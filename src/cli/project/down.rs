@@ -11,6 +11,7 @@ use mill_model::route::ANY_HOST;
 use mill_model::{ProjectName, VolumeId, WorkloadName};
 
 use super::stop_hooks::StopHooks;
+use super::twin;
 use crate::error::CliError;
 use crate::follow;
 use crate::invocation::Invocation;
@@ -113,7 +114,8 @@ impl<'a> Down<'a> {
                 .await?
             }
         };
-        follow::begun(ui, api, &deploy, false).await
+        follow::begun(ui, api, &deploy, false).await?;
+        twin::release(ui, api, project).await
     }
 }
 

@@ -16,7 +16,8 @@ use super::data::{self, InitialData};
 use super::intent::{Goal, Intent};
 use super::mounts::NodePaths;
 use super::policy::Audience;
-use super::{links, server_files, twin};
+use super::server_files::Comparison;
+use super::{links, twin};
 use crate::config_file::{Deployment, OfferedGrant};
 use crate::error::CliError;
 use crate::image::PendingBuilds;
@@ -32,8 +33,7 @@ pub(crate) struct Facts {
     /// The deployed services that the file doesn't define, and that stay.
     pub(super) orphans: BTreeSet<WorkloadName>,
     pub(super) twins: Vec<DockerProject>,
-    /// The ways in which this checkout differs from the files of the project's adoption.
-    pub(super) server_files: Vec<String>,
+    pub(super) server_files: Comparison,
     pub(super) links: Vec<OutsideLink>,
     pub(super) node_paths: NodePaths,
     pub(super) undone_commit: Option<UndoneCommit>,
@@ -62,7 +62,7 @@ impl Facts {
             is_deploying: false,
             orphans: BTreeSet::new(),
             twins: vec![],
-            server_files: vec![],
+            server_files: Comparison::default(),
             links: vec![],
             node_paths: NodePaths::default(),
             undone_commit: None,
@@ -110,7 +110,8 @@ impl Facts {
                 if !is_deployed {
                     self.twins = twin::with_newer_data(api, deployment).await?;
                 }
-                self.server_files = server_files::differences(api, deployment, &shell.directory).await?;
+                self.server_files =
+                    Comparison::of(deployment, intent.invocation.connection().is_on_node()).await?;
                 self.builds = Box::pin(PendingBuilds::find(api, shell, deployment, &intent.build())).await?;
             }
         }

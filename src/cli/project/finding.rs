@@ -25,6 +25,7 @@ pub(crate) enum FindingKind {
     UnplaceableRenewal,
     HostMounts,
     DataDetached,
+    NewerDataInDocker,
     PrivateLink,
     OtherDirectory,
     ServerFiles,
@@ -48,7 +49,7 @@ pub(crate) enum FindingKind {
 }
 
 mill_model::every!(FindingKind: UnfinishedAdoption, DockerWritesPath, MissingData, MissingMount, RunningWriter,
-    CleansProduction, UnplaceableRenewal, HostMounts, DataDetached, PrivateLink, OtherDirectory, ServerFiles,
+    CleansProduction, UnplaceableRenewal, HostMounts, DataDetached, NewerDataInDocker, PrivateLink, OtherDirectory, ServerFiles,
     NoCleanTask, Adoption, SecretChanged, SecretShared, PasswordRemoved, ProtectionRemoved, DeletedDataErased,
     OlderCommit, DockerTwin, OutsideLink, FrozenCode, DataLeftOnNode, LocalVariables,
     BackupFailed, SafeChoices, Warning, Note);

@@ -4,7 +4,6 @@
 //! [`review`] shows its findings and asks as [`policy`] says. Then [`apply`] carries it out, or [`dry_run`] prints it.
 //! Most other modules each have one subject's facts and findings.
 
-pub(crate) mod adoption;
 pub(crate) mod apply;
 mod changes;
 mod choices;

@@ -12,7 +12,8 @@ use super::data::InitialData;
 use super::facts::Facts;
 use super::finding::{Finding, FindingKind};
 use super::intent::{Goal, Intent};
-use super::{choices, exited, forecast, identity, links, mounts, passwords, server_files, twin};
+use super::{choices, exited, forecast, identity, links, mounts, passwords, twin};
+use crate::config_file::stored_files::ServerFiles;
 use crate::config_file::{Deployment, OfferedGrant};
 use crate::error::CliError;
 use crate::image::PendingBuilds;
@@ -29,6 +30,8 @@ pub(crate) struct Plan {
     pub(crate) forecast: Option<Forecast>,
     /// The cluster's reason for refusing the request.
     pub(crate) rejection: Option<CliError>,
+    /// The files to store for other checkouts once the cluster has accepted the request.
+    pub(super) server_files: Option<ServerFiles>,
 }
 
 /// A change that the request can't make itself.
@@ -65,7 +68,16 @@ impl Plan {
                 findings.extend(forecast::unplaceable_renewal(forecast));
             }
         }
-        Ok(Self { deployment: facts.deployment, builds: facts.builds, steps, findings, forecast, rejection })
+        let Facts { deployment, builds, server_files, .. } = facts;
+        Ok(Self {
+            deployment,
+            builds,
+            steps,
+            findings,
+            forecast,
+            rejection,
+            server_files: server_files.update,
+        })
     }
 }
 
@@ -156,7 +168,7 @@ fn local_findings(facts: &Facts, goal: Goal) -> Result<Vec<Finding>, CliError> {
         Finding::new(FindingKind::Warning, format!("the image of {name} can't be pulled, so it runs a build"))
     }));
     findings.extend(twin::findings(&facts.twins, deployment));
-    findings.extend(server_files::finding(&facts.server_files, deployment));
+    findings.extend(facts.server_files.findings(deployment));
     findings.extend(mounts::running_writer(deployment, &facts.allocs));
     if let Some(project) = &deployment.compose {
         findings.extend(identity::finding(&deployment.spec.name, &project.model)?);

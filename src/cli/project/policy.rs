@@ -109,6 +109,9 @@ pub(crate) const fn rule(kind: FindingKind) -> (Level, &'static str) {
             (Level::Grant, "An admin mounts a node's path outside of the project without `--allow-mount`.")
         }
         Kind::DataDetached => (RISK, "A path that has data would get other data, or none."),
+        Kind::NewerDataInDocker => {
+            (RISK, "Docker has run an adopted project since, so its volumes may be newer.")
+        }
         Kind::PrivateLink => {
             (RISK, "A symbolic link would upload a private file from outside of the project.")
         }
@@ -117,7 +120,7 @@ pub(crate) const fn rule(kind: FindingKind) -> (Level, &'static str) {
         Kind::NoCleanTask => {
             (QUESTION, "`--data-from` copies data to an environment without a `clean-task`.")
         }
-        Kind::Adoption => (QUESTION, "`mill adopt` stops Docker's containers."),
+        Kind::Adoption => (QUESTION, "`mill adopt` stops Docker's containers, or Mill's with `--undo`."),
         Kind::SecretChanged => {
             (Doubt, "A stored secret gets another value, or one that a rollback has undone.")
         }

@@ -19,6 +19,15 @@ use crate::image::BuildArgs;
 use crate::invocation::Invocation;
 use crate::ui::Ui;
 
+/// The source of the local files that a service mounts.
+#[derive(PartialEq, Eq)]
+enum MountedFiles {
+    None,
+    FromHere,
+    /// This checkout may be older than the deployed one, so a restart doesn't upload its files.
+    FromElsewhere,
+}
+
 /// Returns the request that restarts the service with its files. `None` if it has none, or if they can't be uploaded; that causes a warning.
 pub(super) async fn prepare(
     ui: &mut Ui<'_>,
@@ -37,18 +46,23 @@ pub(super) async fn prepare(
 
     let planned = async {
         let mut deployment = planner.read().await?;
-        let is_uploaded = keep_mounted_files(&mut deployment, service);
-        let plan = Plan::new(Facts::gather(&intent, &api, deployment).await?, &intent)?;
-        Ok::<_, CliError>((plan, is_uploaded))
+        let files = keep_mounted_files(&mut deployment, service);
+        let plan = Plan::new(Box::pin(Facts::gather(&intent, &api, deployment)).await?, &intent)?;
+        Ok::<_, CliError>((plan, files))
     };
     let reason = match Box::pin(planned).await {
         Err(error) => {
             let complaint = error.config.as_ref().and_then(|config| config.complaints.list.first());
             complaint.map_or_else(|| error.in_a_line(), |complaint| complaint.message.clone())
         }
-        Ok((plan, is_uploaded)) => {
+        Ok((plan, files)) => {
             plan.require_no_refusal()?;
-            if !is_uploaded {
+            if files == MountedFiles::FromElsewhere {
+                ui.say(&format!(
+                    "{service} keeps its mounted files, which were deployed from another directory; `mill up` deploys those here"
+                ))?;
+            }
+            if files != MountedFiles::FromHere {
                 review::print(
                     ui,
                     plan.findings.iter().filter(|finding| finding.kind == FindingKind::Warning),
@@ -87,10 +101,11 @@ fn find(files: ComposeFiles, service: &Workload) -> Option<(ComposeFiles, String
     Some((files, key))
 }
 
-/// Leaves only the secrets of files in the request. Returns true if the service mounts local files, and was deployed from this
-/// directory.
-fn keep_mounted_files(deployment: &mut Deployment, service: &Workload) -> bool {
-    let Deployment { request, spec, compose: Some(project), .. } = deployment else { return false };
+/// Leaves only the secrets of files in the request.
+fn keep_mounted_files(deployment: &mut Deployment, service: &Workload) -> MountedFiles {
+    let Deployment { request, spec, compose: Some(project), .. } = deployment else {
+        return MountedFiles::None;
+    };
     let secrets = &project.conversion.secrets;
     request
         .secrets
@@ -102,5 +117,9 @@ fn keep_mounted_files(deployment: &mut Deployment, service: &Workload) -> bool {
         !(request.files.is_empty() && request.file_images.is_empty() && request.secrets.is_empty());
     let follows_docker =
         spec.workloads().any(|(name, container, _)| *name == service.name && container.follows_docker());
-    is_from_here && has_files && follows_docker
+    match (has_files && follows_docker, is_from_here) {
+        (false, _) => MountedFiles::None,
+        (true, true) => MountedFiles::FromHere,
+        (true, false) => MountedFiles::FromElsewhere,
+    }
 }

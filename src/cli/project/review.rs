@@ -1,6 +1,6 @@
 //! Shows the findings of a plan, and asks its one question.
 
-use super::finding::{Finding, FindingKind};
+use super::finding::Finding;
 use super::policy::{Action, Audience};
 use crate::error::CliError;
 use crate::escape;
@@ -45,10 +45,6 @@ impl Review {
         }
         self.accepted.extend(new);
         Ok(())
-    }
-
-    pub(super) fn has_accepted(&self, kind: FindingKind) -> bool {
-        self.accepted.iter().any(|finding| finding.kind == kind)
     }
 
     pub(super) fn has_shown(&self, message: &str) -> bool {
@@ -99,6 +95,7 @@ pub(super) fn refusal(findings: &[Finding], action: Action) -> CliError {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::project::finding::FindingKind;
 
     /// Returns the exit code and the number of questions.
     fn review(audience: Audience, typed: &str, rounds: &[&[FindingKind]]) -> (Exit, usize) {

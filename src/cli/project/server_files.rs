@@ -1,117 +1,210 @@
 //! Keeps a checkout's development files from silently replacing those with which a project was adopted.
 //!
-//! A server often has its own override file, env files and keys. Their digests are a secret of the project until a user has
-//! confirmed a deploy with others.
+//! A server often has its own override file, env files and keys. The cluster stores those that aren't committed. A checkout that has
+//! another version of one needs consent, and then its version is the stored one.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use mill_api::Api;
-use mill_api::secrets::{SET, SetRequest, Value};
+use mill_compose::{Files as _, LocalFile, SecretOrigin};
+use mill_local::git;
 use mill_local::image::digest_of;
-use mill_model::{Digest, SecretBox};
-use serde::{Deserialize, Serialize};
+use mill_model::spec::FileContent;
 
-use super::adoption::secret_of;
+use super::choices::list;
 use super::finding::{Finding, FindingKind};
-use crate::config_file::Deployment;
+use crate::config_file::stored_files::{ServerFiles, StoredFile, name_in, path_in, text_digest};
+use crate::config_file::{ComposeProject, Deployment};
 use crate::error::CliError;
 
-const SECRET: &str = "mill.adopted-files";
-
-#[derive(Debug, Default, Serialize, Deserialize)]
-struct ServerFiles {
-    /// The names of the Compose files.
-    required: BTreeSet<String>,
-    /// By a file's name, or by `the secret NAME`.
-    digests: BTreeMap<String, Digest>,
+/// A checkout beside the stored files.
+#[derive(Default)]
+pub(super) struct Comparison {
+    differences: Vec<String>,
+    /// The stored files that the deploy uses.
+    supplied: Vec<String>,
+    /// The files to store once the deploy is accepted, if they change.
+    pub(super) update: Option<ServerFiles>,
 }
 
-pub(crate) async fn record(
-    api: &Api,
-    deployment: &Deployment,
-    directory: &Path,
-    files: &[PathBuf],
-    env_files: &[PathBuf],
-) -> Result<(), CliError> {
-    let mut digests = digests(deployment, directory);
-    // The first file is meant to be edited, and the cluster stores the variables.
-    for path in files.iter().take(1).chain(env_files) {
-        digests.remove(&file_name(path));
+/// A small file that a deploy reads.
+struct Input {
+    file: LocalFile,
+    /// False for a file of a mount, which is usually meant to be edited.
+    is_setting: bool,
+}
+
+/// Reads the files of a server that other checkouts may lack. `files` are its Compose files.
+pub(crate) async fn collect(project: &ComposeProject, files: &[String]) -> Result<ServerFiles, CliError> {
+    let directory = project.model.directory();
+    let committed = git::committed_files(directory).await;
+    let mut server = ServerFiles {
+        required: files.iter().map(|path| file_name(path)).collect(),
+        ..ServerFiles::default()
+    };
+    for (name, input) in inputs(project) {
+        // The first file is meant to be edited, and no checkout can do without it.
+        let is_first = files.first().is_some_and(|first| Path::new(first) == path_in(directory, &name));
+        let is_tracked = committed.as_ref().is_some_and(|all| all.contains(Path::new(&name)));
+        if is_first && !is_tracked
+            || committed.is_some() && git::is_committed(directory, &name, &input.file.content).await
+        {
+            continue;
+        }
+        let mut file = stored(&input.file, committed.is_some() || input.is_setting)?;
+        if is_tracked {
+            file.content = None;
+        }
+        server.files.insert(name, file);
     }
-    digests.remove(".env");
-    let files = ServerFiles { required: files.iter().map(|path| file_name(path)).collect(), digests };
-    let value = Value::new(SecretBox::new(serde_json::to_vec(&files)?));
-    api.call(SET, &secret_of(&deployment.spec.name, SECRET)?, &SetRequest { value, if_version: None })
-        .await?;
-    Ok(())
+    server.shrink()?;
+    Ok(server)
 }
 
-/// Describes the ways in which this checkout differs from the server's files. `directory` is the working directory.
-pub(super) async fn differences(
-    api: &Api,
-    deployment: &Deployment,
-    directory: &Path,
+impl Comparison {
+    pub(super) async fn of(deployment: &Deployment, is_on_node: bool) -> Result<Self, CliError> {
+        let Some((project, server)) =
+            deployment.compose.as_ref().and_then(|it| Some((it, it.server_files.as_ref()?)))
+        else {
+            return Ok(Self::default());
+        };
+        let directory = project.model.directory();
+        let inputs = inputs(project);
+        let read: BTreeSet<String> = project.model.file_names().into_iter().map(file_name).collect();
+        let unread = server.required.difference(&read).map(|name| format!("{name} isn't read"));
+        let mut comparison = Self {
+            differences: unread.chain(changed_digests(project, server, &inputs)?).collect(),
+            ..Self::default()
+        };
+
+        let mut next = server.clone();
+        let source = project.model.deployed().adoption.as_ref().map(|adoption| &adoption.source);
+        if let Some(source) = source.filter(|it| is_on_node && directory == Path::new(&it.directory)) {
+            let mut current = collect(project, &source.files).await?.files;
+            // This deploy may leave out the services that read the others.
+            next.files.retain(|name, _| !inputs.contains_key(name) && path_in(directory, name).exists());
+            next.files.append(&mut current);
+        } else {
+            comparison.compare_files(project, &inputs, &mut next).await?;
+        }
+
+        next.required.retain(|name| read.contains(name));
+        if !comparison.differences.is_empty() {
+            next.digests.clear();
+        }
+        next.shrink()?;
+        comparison.update = (next != *server).then_some(next);
+        Ok(comparison)
+    }
+
+    pub(super) fn findings(&self, deployment: &Deployment) -> Vec<Finding> {
+        let mut findings = vec![];
+        if !self.supplied.is_empty() {
+            let message =
+                format!("from the server's files, as the cluster has stored them: {}", list(&self.supplied));
+            findings.push(Finding::new(FindingKind::Note, message));
+        }
+        if !self.differences.is_empty() {
+            let message = format!(
+                "{} was adopted with other files: {}",
+                deployment.spec.name,
+                self.differences.join("; ")
+            );
+            let hint = "copy the server's files here and name its Compose files with `-f`, or replace them with `mill up --yes`";
+            findings.push(Finding::new(FindingKind::ServerFiles, message).hint(hint));
+        }
+        findings
+    }
+
+    async fn compare_files(
+        &mut self,
+        project: &ComposeProject,
+        inputs: &BTreeMap<String, Input>,
+        server: &mut ServerFiles,
+    ) -> Result<(), CliError> {
+        let directory = project.model.directory();
+        for (name, file) in server.files.clone() {
+            let path = path_in(directory, &name);
+            let Some(input) = inputs.get(&name) else {
+                if project.conversion.small_files.iter().any(|source| path.starts_with(source)) {
+                    self.differences.push(format!("{name} is missing here"));
+                    server.files.remove(&name);
+                }
+                continue;
+            };
+            if project.disk.stored.contains_key(&path) {
+                self.supplied.push(name);
+                continue;
+            }
+
+            let own = stored(&input.file, file.is_guarded)?;
+            let is_same = own.digest == file.digest;
+            if !is_same && file.is_guarded {
+                self.differences.push(format!("{name} differs"));
+            }
+            if git::is_committed(directory, &name, &input.file.content).await {
+                server.files.remove(&name);
+            } else if !is_same {
+                let content = file.content.and(own.content);
+                server.files.insert(name, StoredFile { digest: own.digest, content, ..file });
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Lists them by their paths from the project's directory. The cluster stores the variables of the project's own env files.
+fn inputs(project: &ComposeProject) -> BTreeMap<String, Input> {
+    let ComposeProject { model, conversion, disk, .. } = project;
+    let directory = model.directory();
+    let env_files = model.service_env_files();
+    let secret_files = conversion.secrets.values().filter_map(|secret| match &secret.origin {
+        SecretOrigin::File(path) => Some(path.clone()),
+        SecretOrigin::Variable(_) | SecretOrigin::Config(_) => None,
+    });
+    let settings =
+        model.compose_files().into_iter().chain(env_files).chain(secret_files).map(|path| (path, true));
+    // Each machine has its own time zone.
+    let mounted = conversion.small_files.iter().filter(|path| path.parent() != Some(Path::new("/etc")));
+
+    let mut inputs = BTreeMap::new();
+    for (source, is_setting) in mounted.map(|path| (path.clone(), false)).chain(settings) {
+        for file in disk.list(&source) {
+            let path = if file.name.is_empty() { source.clone() } else { source.join(&file.name) };
+            inputs.insert(name_in(directory, &path), Input { file, is_setting });
+        }
+    }
+    inputs
+}
+
+/// Compares the digests that Mill 0.3 has stored. A secret that comes from a variable is the cluster's to change.
+fn changed_digests(
+    project: &ComposeProject,
+    server: &ServerFiles,
+    inputs: &BTreeMap<String, Input>,
 ) -> Result<Vec<String>, CliError> {
-    if !deployment.compose.as_ref().is_some_and(|project| project.model.deployed().has_secret(SECRET)) {
-        return Ok(vec![]);
+    let mut own = BTreeMap::new();
+    for (name, input) in inputs.iter().filter(|(_, input)| input.is_setting) {
+        let text = mill_config::decode(&input.file.content)
+            .map(|text| text.trim_start_matches('\u{feff}').to_owned());
+        own.insert(file_name(name), text_digest(text.unwrap_or_default().as_bytes())?);
     }
-    let project = &deployment.spec.name;
-    let stored = api.secret_value(&secret_of(project, SECRET)?, None).await?;
-    let server: ServerFiles = serde_json::from_slice(stored.bytes().expose()).unwrap_or_default();
-    Ok(server.differences(&digests(deployment, directory)))
-}
-
-pub(super) fn finding(differences: &[String], deployment: &Deployment) -> Option<Finding> {
-    let message =
-        format!("{} was adopted with other files: {}", deployment.spec.name, differences.join("; "));
-    let hint = "copy the server's files here and name its Compose files with `-f`, or replace them with `mill up --yes`";
-    (!differences.is_empty()).then(|| Finding::new(FindingKind::ServerFiles, message).hint(hint))
-}
-
-pub(super) async fn forget(api: &Api, deployment: &Deployment) -> Result<(), CliError> {
-    api.delete_secret(&secret_of(&deployment.spec.name, SECRET)?).await?;
-    Ok(())
-}
-
-impl ServerFiles {
-    fn differences(&self, own: &BTreeMap<String, Digest>) -> Vec<String> {
-        let missing = self
-            .required
-            .iter()
-            .filter(|name| !own.contains_key(*name))
-            .map(|name| format!("{name} isn't read"));
-        let changed =
-            self.digests.iter().filter(|(name, digest)| own.get(*name).is_some_and(|own| own != *digest));
-        missing.chain(changed.map(|(name, _)| format!("{name} differs"))).collect()
+    for (name, secret) in &project.conversion.secrets {
+        if matches!(secret.origin, SecretOrigin::File(_)) {
+            own.insert(format!("the secret {name}"), digest_of(secret.value.expose().as_slice())?);
+        }
     }
+    let changed =
+        server.digests.iter().filter(|(name, digest)| own.get(*name).is_some_and(|own| own != *digest));
+    Ok(changed.map(|(name, _)| format!("{name} differs")).collect())
 }
 
-fn digests(deployment: &Deployment, directory: &Path) -> BTreeMap<String, Digest> {
-    let Some(project) = &deployment.compose else { return BTreeMap::new() };
-    let files = project.model.file_names().into_iter().filter_map(|name| {
-        let text = crate::text_file::read_text(&directory.join(name)).ok()?;
-        Some((file_name(Path::new(name)), digest_of(text.replace("\r\n", "\n").as_bytes()).ok()?))
-    });
-    let secrets = project.conversion.secrets.iter().filter_map(|(name, secret)| {
-        Some((format!("the secret {name}"), digest_of(secret.value.expose().as_slice()).ok()?))
-    });
-    files.chain(secrets).collect()
+fn stored(file: &LocalFile, is_guarded: bool) -> Result<StoredFile, CliError> {
+    let LocalFile { mode, uid, gid, .. } = *file;
+    let content = Some(FileContent(file.content.as_slice().into()));
+    Ok(StoredFile { digest: text_digest(&file.content)?, content, is_guarded, mode, uid, gid })
 }
 
-fn file_name(path: &Path) -> String {
-    path.file_name().unwrap_or_default().to_string_lossy().into_owned()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn missing_compose_file_and_changed_secret_are_differences() {
-        let server: ServerFiles = serde_json::from_str(include_str!("golden/server-files.json")).unwrap();
-        let own =
-            ["compose.yaml", "the secret key"].map(|name| (name.to_owned(), digest_of(&b"dev"[..]).unwrap()));
-        assert_eq!(server.differences(&own.into()), ["prod.yml isn't read", "the secret key differs"]);
-    }
+fn file_name(path: &str) -> String {
+    Path::new(path).file_name().unwrap_or_default().to_string_lossy().into_owned()
 }

@@ -136,6 +136,12 @@ impl<'a> Converter<'a> {
     fn named(&mut self, mount: Mount<'a>, workload: &Workload<'a>) -> Option<Line> {
         let definition = self.definition("volumes", mount.source, mount.origin)?;
         self.apply_rules(definition, "volumes", workload.network);
+        if let Some(directory) =
+            self.model.shared_volumes.get(&docker_name(self.model, mount.source, definition))
+        {
+            let source = paths::to_text(&paths::absolute(mount.subpath, Path::new(directory)));
+            return self.bind(workload, Mount { source: &source, ..mount }, false);
+        }
         let is_filled =
             |options: &&Node| options.map().into_iter().flatten().any(|(_, value)| !value.text().is_empty());
         if let Some(options) = definition.get("driver_opts").filter(is_filled) {
@@ -290,6 +296,15 @@ fn policy_owner<'a>(model: &'a Model, volume: &str) -> Option<&'a str> {
 fn identity<'a>(model: &'a Model, key: &'a str) -> &'a str {
     let name = model.tree.get("volumes").and_then(|all| all.child(key)).map(|it| it.text_at("name"));
     name.filter(|name| !name.is_empty()).unwrap_or(key)
+}
+
+/// Returns the name that Docker gives a volume.
+fn docker_name(model: &Model, key: &str, definition: &Node) -> String {
+    match definition.get("external.name").or(definition.get("name")) {
+        Some(name) => name.text().to_owned(),
+        None if is_external(definition) => key.to_owned(),
+        None => format!("{}_{key}", model.name),
+    }
 }
 
 /// Converts an item of `tmpfs`.

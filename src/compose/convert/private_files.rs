@@ -45,7 +45,7 @@ impl Converter<'_> {
                     workload.lines.retain(|line| !is_its_line(line));
                 }
                 // The users of a laptop mean nothing in the container. The file then belongs to the program's user.
-                let owner = (self.options.is_on_node && file.uid != 0)
+                let owner = ((self.options.is_on_node || file.is_from_node) && file.uid != 0)
                     .then(|| text(&format!("{}:{}", file.uid, file.gid)));
                 let line = Line::new("secret", origin)
                     .text(&secret)

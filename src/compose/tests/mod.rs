@@ -53,7 +53,14 @@ impl Files for Project {
         let file = |(file, content): (&PathBuf, &Vec<u8>)| {
             let mode = if file.ends_with("private") { 0o600 } else { 0o644 };
             let name = file.strip_prefix(path).ok()?.display().to_string();
-            Some(crate::LocalFile { name, content: content.clone(), mode, uid: 0, gid: 0 })
+            Some(crate::LocalFile {
+                name,
+                content: content.clone(),
+                mode,
+                uid: 0,
+                gid: 0,
+                is_from_node: false,
+            })
         };
         self.files.iter().filter_map(file).collect()
     }

@@ -2,6 +2,7 @@
 
 mod access;
 mod addresses;
+mod adoptions;
 mod allocs;
 mod backups;
 mod certificates;
@@ -155,6 +156,7 @@ impl Cluster {
             Command::AdoptVolume { id, node } => self.adopt_volume(&id, node),
             Command::Data(command) => self.run_data_command(command),
             Command::SetOrigin(project, origin) => self.set_origin(project, origin),
+            Command::SetAdoptions(changes) => Ok(self.set_adoptions(changes)),
             Command::RecordPulls(project, images) => Ok(self.record_pulls(project, images)),
             Command::PurgeProject { project, by, keeps_secrets } => {
                 let mut data = self.project_data(&project);

@@ -46,6 +46,7 @@ impl Cluster {
             Arc::make_mut(&mut self.certificates).hosts.remove(host);
         }
         self.origins.remove(project);
+        self.adoptions.remove(project);
         self.forget_pulls(project, |_| true);
         self.storage.remove(project);
         self.note_change_to_save();

@@ -168,6 +168,12 @@ impl Wire for Command {
                 Kind::AdoptVolume(pb::AdoptVolume { id: id.to_string(), node: node.0 })
             }
             Command::Data(command) => Kind::Data(command.wire()),
+            Command::SetAdoptions(changes) => Kind::SetAdoptions(pb::SetAdoptions {
+                projects: changes
+                    .iter()
+                    .map(|(project, it)| super::adoption::to_message(project, it.as_ref()))
+                    .collect(),
+            }),
             Command::RecordPulls(project, images) => {
                 Kind::RecordPulls(super::origin::pulls_to_message(project, images))
             }
@@ -288,6 +294,9 @@ fn command(kind: Kind, level: u32) -> Result<Command, Malformed> {
         Kind::DeleteVolume(message) => Command::DeleteVolume(text(&message.id, "volume")?),
         Kind::ResetVolume(message) => Command::ResetVolume(text(&message.id, "volume")?),
         Kind::AdoptVolume(message) => super::volume::read_adoption(&message)?,
+        Kind::SetAdoptions(message) => {
+            Command::SetAdoptions(each(message.projects, super::adoption::read_change)?.into_iter().collect())
+        }
         Kind::RecordPulls(message) => super::origin::read_pulls(&message)
             .map(|(project, images)| Command::RecordPulls(project, images))?,
         Kind::SetOrigin(message) => super::origin::read_command(message)?,

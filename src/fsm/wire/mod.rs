@@ -2,6 +2,7 @@
 //! broken binary must not get in.
 
 mod access;
+mod adoption;
 mod alloc;
 mod backup;
 mod certificate;

@@ -65,6 +65,11 @@ pub(crate) fn to_snapshot(cluster: &Cluster) -> pb::Snapshot {
         written_paths: cluster.written_paths.iter().map(super::storage::path_to_message).collect(),
         deletions: cluster.deletions.iter().map(volume::deletion_to_message).collect(),
         former_data: cluster.former_data.iter().map(Wire::wire).collect(),
+        adoptions: cluster
+            .adoptions
+            .iter()
+            .map(|(project, it)| super::adoption::to_message(project, Some(it)))
+            .collect(),
         pulls: cluster
             .pulls
             .iter()
@@ -126,6 +131,7 @@ pub(crate) fn from_snapshot(message: pb::Snapshot) -> Result<Cluster, Malformed>
         written_paths: each(message.written_paths, super::storage::read_path)?.into(),
         deletions: each(message.deletions, |it| volume::read_deletion(&it))?.into(),
         former_data: each(message.former_data, super::data_origin::read_former)?.into(),
+        adoptions: each(message.adoptions, super::adoption::read)?.into(),
         pulls: each(message.pulls, |it| super::origin::read_pulls(&it))?.into(),
         storage: each(message.storage, super::storage::read)?.into(),
         shipping: message.shipping.map(super::shipping::read),

@@ -13,7 +13,7 @@ use mill_fsm::{Cluster, Command, DeployKind, NewDeploy, Outcome, ProjectChange};
 use mill_model::compose::ProjectOrigin;
 use mill_model::limits::DURATION_MAX;
 use mill_model::names::VolumeName;
-use mill_model::{Commit, ProjectName, ProjectSpec, VolumeId, WorkloadName};
+use mill_model::{Commit, ProjectName, ProjectSpec, Role, VolumeId, WorkloadName};
 use mill_views::deploys as views;
 use mill_views::plan::Notes;
 
@@ -22,7 +22,7 @@ use super::{anonymous_volumes, clean_task, origin, partial_recovery, preview_hos
 use crate::caller::Caller;
 use crate::lookup;
 use crate::refusal::{not_proposed, rejected_write};
-use crate::resources::{data_origins, routes};
+use crate::resources::{adoption, data_origins, routes};
 use crate::server::Server;
 
 /// A deploy to be begun.
@@ -41,6 +41,8 @@ pub(crate) struct DeployIntent {
     pub(super) origin: Option<ProjectOrigin>,
     /// The node's files that no container has changed, so that other files may take their places.
     pub(super) unchanged_files: BTreeSet<String>,
+    /// True for the deploy by which `mill adopt` starts a project without its ports.
+    pub(super) is_adoption: bool,
 }
 
 impl DeployIntent {
@@ -60,6 +62,7 @@ impl DeployIntent {
             secrets: NewSecrets::default(),
             origin: None,
             unchanged_files: BTreeSet::new(),
+            is_adoption: false,
         }
     }
 
@@ -118,6 +121,16 @@ impl DeployIntent {
         })
     }
 
+    /// Refuses to start a project that belongs to Docker.
+    pub(super) async fn check_owner(&self, server: &Server, caller: &Caller) -> Result<(), ApiError> {
+        let is_removal = matches!(self.kind, DeployKind::Undeploy | DeployKind::Remove);
+        if is_removal || self.is_adoption && caller.role == Role::Admin {
+            return Ok(());
+        }
+        caller.may_deploy(&self.target.name)?;
+        adoption::check_owner(server, &self.target.name).await
+    }
+
     fn backups(&self, cluster: &Cluster) -> BTreeMap<VolumeName, String> {
         let latest = |name: &VolumeName| {
             let volume = cluster.volumes.get(&VolumeId::new(&self.target.name, name))?;
@@ -161,6 +174,7 @@ pub(super) fn check(server: &Server, caller: &Caller, wanted: &DeployIntent) -> 
 
 /// Begins a deploy, unless there would be nothing to do.
 pub(crate) async fn begin(server: &Server, caller: Caller, wanted: DeployIntent) -> Result<Deploy, ApiError> {
+    wanted.check_owner(server, &caller).await?;
     if wanted.preconditions.keeps_data {
         caller.may_deploy(&wanted.target.name)?;
         refuse_risks(

@@ -26,8 +26,8 @@ use super::{
 };
 use crate::caller::Caller;
 use crate::refusal::rejected_write;
-use crate::resources::routes;
 use crate::resources::secrets::{shelf, sizes};
+use crate::resources::{adoption, routes};
 use crate::router::{Answer, Call, Router};
 use crate::server::Server;
 
@@ -40,6 +40,7 @@ async fn plan(Call { server, caller, .. }: Call, mut request: DeployRequest) -> 
         prepare(&server, &caller, &request, Purpose::Plan).await?;
     request.keep.extend(kept);
     let wanted = DeployIntent { unchanged_files, ..intent(&server, &caller, request, target, secrets) };
+    wanted.check_owner(&server, &caller).await?;
     apply::check(&server, &caller, &wanted)?;
     let cluster = server.cluster();
     let steps = cluster.preview(&wanted.target, wanted.kind, &wanted.kept);
@@ -93,6 +94,7 @@ fn intent(
         backed_up: request.backed_up,
         secrets,
         unchanged_files: BTreeSet::new(),
+        is_adoption: request.unpublished,
     }
 }
 
@@ -104,6 +106,7 @@ pub(crate) async fn prepare_run(
 ) -> Result<ProjectSpec, ApiError> {
     let PreparedDeploy { mut target, secrets, .. } = prepare(server, caller, request, Purpose::Run).await?;
     privileges::check(&server.cluster(), &caller.role, &target)?;
+    adoption::check_owner(server, &target.name).await?;
     Box::pin(create_preview(server, caller, request, &target.name)).await?;
     secrets.store_for_run(server, caller, &mut target).await?;
     Ok(target)

@@ -39,12 +39,12 @@ struct OpenImport<'a> {
 
 impl<'a> Copies<'a> {
     pub(super) async fn begin(api: &'a Api, plan: &'a AdoptionPlan) -> Result<Self, CliError> {
-        let mut all: Vec<_> = plan
-            .storage
-            .copies
-            .iter()
-            .map(|(name, copy)| (VolumeId::new(&plan.deployment.spec.name, name), copy))
-            .collect();
+        let mut all = vec![];
+        for member in &plan.members {
+            all.extend(
+                member.storage.copies.iter().map(|(name, copy)| (VolumeId::new(&member.project, name), copy)),
+            );
+        }
         // Named volumes are usually the larger ones.
         all.sort_by_key(|(_, copy)| copy.owner.is_some());
         let later = all.split_off(all.len().min(LIVE_COPIES_MAX));

@@ -3,20 +3,19 @@
 //! The files may have been edited since `docker compose up`, or may have had variables from a shell.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
-use mill_compose::Model;
-use mill_local::docker::Container;
-use mill_model::{ProjectSpec, ServiceSpec};
+use mill_compose::{Model, ServiceSummary};
+use mill_local::docker::{Container, ContainerConfig};
+use mill_model::image::DEFAULT_TAG;
+use mill_model::{ImageRef, ProjectSpec, ServiceSpec};
 use serde_json::Value;
 
 use super::docker_project::RunningProject;
 
-/// Docker's own networks, on which containers don't find each other by name.
-const BUILT_IN_NETWORKS: [&str; 3] = ["bridge", "host", "none"];
-
 /// Returns a sentence for each difference. None has a variable's value.
 pub(super) fn find(docker: &RunningProject, model: &Model, spec: &ProjectSpec) -> Vec<String> {
-    let mut found = neighbours(docker);
+    let mut found = vec![];
     // That form is a Compose file again, in which each `$` is doubled.
     let file: Value =
         serde_json::from_str(&model.to_json().to_string().replace("$$", "$")).unwrap_or_default();
@@ -40,12 +39,19 @@ pub(super) fn find(docker: &RunningProject, model: &Model, spec: &ProjectSpec) -
         if !changed.is_empty() {
             found.push(format!("{key} runs with different values of {}", changed.join(", ")));
         }
-        if has_other_command(container, definition) {
-            found.push(format!("{key} runs with a different `command`"));
-        }
+        let changed = changed_keys(docker, container, definition);
+        found.extend(changed.iter().map(|name| format!("{key} runs with a different `{name}`")));
+        found.extend(lost_ports(container, key, definition));
         found.extend(spec.service(&service.name).into_iter().flat_map(|spec| new_ports(docker, key, spec)));
     }
 
+    found.extend(unfit_containers(docker, &services));
+    found
+}
+
+/// Finds the running containers whose service is gone from the files, and those that couldn't be started again.
+pub(super) fn unfit_containers(docker: &RunningProject, services: &[ServiceSummary]) -> Vec<String> {
+    let mut found = vec![];
     for container in docker.containers.iter().filter(|it| it.state.running) {
         let is_defined = services.iter().any(|service| container.label("service") == Some(&service.key));
         if !is_defined && !container.mounts.iter().any(|mount| mount.source.ends_with("/docker.sock")) {
@@ -53,36 +59,6 @@ pub(super) fn find(docker: &RunningProject, model: &Model, spec: &ProjectSpec) -
         }
         if container.state.paused || container.host_config.auto_remove {
             found.push(format!("{} is paused, or would be deleted when it stops", container.name()));
-        }
-    }
-    found
-}
-
-/// Finds the other containers that would lose the project's data or services.
-fn neighbours(docker: &RunningProject) -> Vec<String> {
-    let mut found = vec![];
-    for other in &docker.others {
-        let volumes =
-            docker.containers.iter().flat_map(|it| &it.mounts).filter_map(|mount| mount.name.as_ref());
-        let volumes: BTreeSet<_> = volumes
-            .filter(|name| other.mounts.iter().any(|mount| mount.name.as_ref() == Some(name)))
-            .collect();
-        found.extend(
-            volumes
-                .iter()
-                .map(|name| format!("{} also uses the volume {name}; stop that container", other.name())),
-        );
-
-        for network in
-            other.network_settings.networks.keys().filter(|name| !BUILT_IN_NETWORKS.contains(&name.as_str()))
-        {
-            if docker
-                .containers
-                .iter()
-                .any(|it| it.state.running && it.network_settings.networks.contains_key(network))
-            {
-                found.push(format!("{} shares the network {network}, which Mill's containers can't join; stop it, or connect the two through a published port", other.name()));
-            }
         }
     }
     found
@@ -111,15 +87,74 @@ fn variables(lines: &[String]) -> BTreeMap<&str, &str> {
     lines.iter().filter_map(|line| line.split_once('=')).collect()
 }
 
-fn has_other_command(container: &Container, definition: &Value) -> bool {
-    let words = match definition.get("command") {
-        Some(Value::Array(words)) => words.iter().map(|word| word.as_str().map(str::to_owned)).collect(),
-        Some(Value::String(line)) => shlex::split(line),
-        _ => None,
-    };
+/// Lists the keys, other than variables, mounts and ports, for which a container has another value than its definition.
+fn changed_keys(docker: &RunningProject, container: &Container, definition: &Value) -> Vec<&'static str> {
+    let actual = &container.config;
+    let of_image = docker.images.get(&container.image).map_or(actual, |image| &image.config);
+    let text = |key: &str| definition.get(key).and_then(Value::as_str).filter(|text| !text.is_empty());
+    let list = |pointer: &str| definition.pointer(pointer).and_then(words).filter(|words| !words.is_empty());
     // Versions of Compose differ in how they split a line.
     let letters = |words: &[String]| words.concat().replace(|letter: char| !letter.is_alphanumeric(), "");
-    words.is_some_and(|words| !words.is_empty() && letters(&words) != letters(&container.config.cmd))
+    let has_entrypoint = definition.get("entrypoint").is_some_and(|value| !value.is_null());
+
+    let image = text("image").filter(|_| definition.get("build").is_none()).and_then(image_name);
+    let command = list("/command")
+        .or_else(|| (!has_entrypoint && definition.get("command").is_none()).then(|| of_image.cmd.clone()));
+    let entrypoint = list("/entrypoint").or_else(|| (!has_entrypoint).then(|| of_image.entrypoint.clone()));
+    let directory = Path::new("/").join(text("working_dir").unwrap_or(&of_image.working_dir));
+    let test = list("/healthcheck/test").filter(|_| actual.healthcheck.test != ["NONE"]);
+    let changes = [
+        ("image", image.zip(image_name(&actual.image)).is_some_and(|(wanted, own)| wanted != own)),
+        ("command", command.is_some_and(|words| letters(&words) != letters(&actual.cmd))),
+        ("entrypoint", entrypoint.is_some_and(|words| letters(&words) != letters(&actual.entrypoint))),
+        ("user", text("user").unwrap_or(&of_image.user) != actual.user),
+        ("working_dir", directory != Path::new("/").join(&actual.working_dir)),
+        ("hostname", text("hostname").is_some_and(|name| name != actual.hostname)),
+        ("healthcheck", test.is_some_and(|words| letters(&words) != letters(&actual.healthcheck.test))),
+        ("labels", has_other_routers(container, of_image, definition)),
+    ];
+    changes.into_iter().filter(|(_, differs)| *differs).map(|(key, _)| key).collect()
+}
+
+fn words(value: &Value) -> Option<Vec<String>> {
+    match value {
+        Value::Array(words) => words.iter().map(|word| word.as_str().map(str::to_owned)).collect(),
+        Value::String(line) => shlex::split(line),
+        _ => None,
+    }
+}
+
+/// Returns `None` for an image's ID.
+fn image_name(text: &str) -> Option<ImageRef> {
+    let image: ImageRef = text.parse().ok().filter(|_| !text.starts_with("sha256:"))?;
+    Some(ImageRef { tag: image.tag.clone().or_else(|| Some(DEFAULT_TAG.to_owned())), ..image })
+}
+
+/// Compares the labels from which routes are made. Mill ignores the others.
+fn has_other_routers(container: &Container, image: &ContainerConfig, definition: &Value) -> bool {
+    let is_router = |name: &str| name.starts_with("traefik.");
+    let written = definition.get("labels").and_then(Value::as_object).into_iter().flatten();
+    let mut expected: BTreeMap<&str, &str> =
+        image.labels.0.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
+    expected.extend(written.map(|(name, value)| (name.as_str(), value.as_str().unwrap_or_default())));
+    expected.retain(|name, _| is_router(name));
+    let actual = container.config.labels.0.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+    definition.get("label_file").is_none() && !actual.filter(|(name, _)| is_router(name)).eq(expected)
+}
+
+/// Finds the ports that Docker publishes, and the files don't.
+fn lost_ports(container: &Container, key: &str, definition: &Value) -> Vec<String> {
+    let ports = definition.get("ports").and_then(Value::as_array).into_iter().flatten();
+    let written: Vec<&str> = ports.filter_map(|port| port.get("published")?.as_str()).collect();
+    let is_written = |number: u16| {
+        written.iter().map(|range| range.split_once('-').unwrap_or((range, range))).any(|(first, last)| {
+            first.parse().is_ok_and(|first: u16| first <= number)
+                && last.parse().is_ok_and(|last: u16| number <= last)
+        })
+    };
+    let published = container.bindings().filter_map(|(_, binding)| binding.host_port.parse().ok());
+    let lost: BTreeSet<u16> = published.filter(|number| *number != 0 && !is_written(*number)).collect();
+    lost.iter().map(|number| format!("{key} publishes port {number}, which the files don't")).collect()
 }
 
 /// Finds the ports that Mill would open to more clients than Docker does.

@@ -13,29 +13,37 @@ use mill_local::image::LocalImage;
 use mill_model::image::DEFAULT_TAG;
 use mill_model::{ImageRef, NodeName, Workload};
 
-use super::plan::AdoptionPlan;
-use crate::config_file::adopted_tag;
+use super::docker_project::RunningProject;
+use crate::config_file::{Deployment, adopted_tag};
 use crate::error::CliError;
 use crate::image::{PendingFiles, push_as};
 use crate::ui::Ui;
 
-/// Puts the images into the plan's request.
-pub(super) async fn take(ui: &mut Ui<'_>, api: &Api, plan: &mut AdoptionPlan) -> Result<(), CliError> {
-    let AdoptionPlan { docker, deployment, node, .. } = plan;
+/// Puts the images into a project's request.
+pub(super) async fn take(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    node: &NodeName,
+    docker: &RunningProject,
+    deployment: &mut Deployment,
+) -> Result<(), CliError> {
     let platform = api.images().await?.platform;
     let services = deployment.compose.as_ref().map(|project| project.model.summaries()).unwrap_or_default();
     deployment.request.images.clear();
     for service in services.into_iter().filter(|service| service.is_selected) {
         let Some(container) = docker.containers_of(&service.key).next() else { continue };
         ui.say(&format!("adopting the image of {}", service.name))?;
-        let pinned = docker.images.get(&container.image).and_then(|image| in_registry(&service.image, image));
-        let has_origin = pinned.is_some() || service.is_built;
-        let tag = if has_origin { None } else { service.image.parse().ok().as_ref().and_then(adopted_tag) };
+        let stored = docker.images.get(&container.image);
+        // With the containerd store, a local build has a digest too. Only a pull shows that an image has an origin.
+        let pinned = stored.and_then(|image| in_registry(&service.image, image));
+        let tag =
+            if service.is_built { None } else { service.image.parse().ok().as_ref().and_then(adopted_tag) };
         let image = match pinned {
             Some(image) if !service.is_built && prefetch(api, node, &image).await.is_ok() => image,
             _ => {
-                let image = LocalImage::from_file(docker::save(&container.image).await?, &platform)
-                    .map_err(DockerError::from)?;
+                let id = stored.map_or(&container.image, |image| &image.id);
+                let image =
+                    LocalImage::from_file(docker::save(id).await?, &platform).map_err(DockerError::from)?;
                 let repository =
                     Workload { project: deployment.spec.name.clone(), name: service.name.clone() };
                 push_as(ui, api, &image, repository, tag.as_deref().unwrap_or(DEFAULT_TAG)).await?
@@ -47,14 +55,14 @@ pub(super) async fn take(ui: &mut Ui<'_>, api: &Api, plan: &mut AdoptionPlan) ->
 }
 
 /// Unpacks the images on the node with the data, and on the other nodes that may run them.
-pub(super) async fn unpack(api: &Api, plan: &AdoptionPlan) -> Result<(), CliError> {
-    let request = &plan.deployment.request;
-    let forecast = api.plan(request).await.map_err(|error| plan.deployment.refused(error))?;
+pub(super) async fn unpack(api: &Api, node: &NodeName, deployment: &Deployment) -> Result<(), CliError> {
+    let request = &deployment.request;
+    let forecast = deployment.forecast(api).await?;
     let mut pulls = BTreeSet::new();
     for service in &forecast.services {
         let Some(image) = request.images.get(&service.name) else { continue };
         pulls.extend(
-            service.placements.iter().map(|place| &place.node).chain([&plan.node]).map(|node| (node, image)),
+            service.placements.iter().map(|place| &place.node).chain([node]).map(|node| (node, image)),
         );
     }
     futures::future::try_join_all(pulls.into_iter().map(|(node, image)| prefetch(api, node, image))).await?;

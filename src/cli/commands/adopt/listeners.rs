@@ -9,19 +9,20 @@ use mill_model::Workload;
 use mill_model::ports::Protocol;
 use tokio::time::sleep;
 
-use super::plan::AdoptionPlan;
+use super::docker_project::RunningProject;
+use crate::config_file::Deployment;
 use crate::error::CliError;
 
 /// Each attempt adds a record to the audit log.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Lists the declared TCP ports on which Docker's containers listen now.
-pub(super) fn find(plan: &AdoptionPlan) -> Vec<(Workload, u16)> {
-    let spec = &plan.deployment.spec;
+pub(super) fn find(docker: &RunningProject, deployment: &Deployment) -> Vec<(Workload, u16)> {
+    let spec = &deployment.spec;
     let mut found = vec![];
-    for summary in plan.deployment.compose.iter().flat_map(|project| project.model.summaries()) {
+    for summary in deployment.compose.iter().flat_map(|project| project.model.summaries()) {
         let Some((service, container)) =
-            spec.service(&summary.name).zip(plan.docker.containers_of(&summary.key).next())
+            spec.service(&summary.name).zip(docker.containers_of(&summary.key).next())
         else {
             continue;
         };

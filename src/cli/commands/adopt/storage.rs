@@ -24,6 +24,7 @@ pub(super) struct StoragePlan {
     pub(super) unused: Vec<String>,
     /// A sentence for each mount that Mill's containers would lack.
     pub(super) obstacles: Vec<String>,
+    shared: BTreeMap<String, String>,
 }
 
 #[derive(Debug)]
@@ -36,8 +37,14 @@ pub(super) struct VolumeCopy {
 }
 
 impl StoragePlan {
-    pub(super) fn make(docker: &RunningProject, project: &ComposeProject, spec: &ProjectSpec) -> Self {
-        let mut plan = Self::default();
+    /// `shared` has the directories for the volumes that several projects use.
+    pub(super) fn make(
+        docker: &RunningProject,
+        project: &ComposeProject,
+        spec: &ProjectSpec,
+        shared: &BTreeMap<String, String>,
+    ) -> Self {
+        let mut plan = Self { shared: shared.clone(), ..Self::default() };
         for service in project.model.summaries() {
             let wanted =
                 spec.workloads().find(|(name, ..)| **name == service.name).map(|(_, container, _)| container);
@@ -87,12 +94,16 @@ impl StoragePlan {
         let is_here = |path: &String| Path::new(path) == Path::new(&mount.destination);
         let source = volume.and_then(|volume| volume.options.get("device")).unwrap_or(&mount.source);
         if let Some(bind) = wanted.options.mounts.iter().find(|bind| is_here(&bind.path)) {
+            if let Some(directory) = volume.and_then(|volume| self.shared.get(&volume.name)) {
+                return Path::new(&bind.source).starts_with(directory);
+            }
             self.in_place.insert(bind.source.clone());
             return Path::new(&bind.source) == Path::new(source);
         }
         match (wanted.volumes.iter().find(|own| is_here(&own.path)), volume) {
             (Some(own), Some(volume)) if volume.is_plain() => {
                 own.is_persistent()
+                    && !self.shared.contains_key(&volume.name)
                     && !own.cloud
                     && self
                         .add_copy(own.name.clone(), VolumeCopy { size: own.size(), ..VolumeCopy::of(volume) })
@@ -143,10 +154,12 @@ impl StoragePlan {
         let file = project.model.to_json();
         let renamed = project.model.origin().volumes;
         for volume in docker.volumes.values().filter(|volume| volume.is_plain()) {
-            if self.copies.values().any(|copy| copy.docker_name == volume.name) {
+            if self.shared.contains_key(&volume.name)
+                || self.copies.values().any(|copy| copy.docker_name == volume.name)
+            {
                 continue;
             }
-            let is_own = volume.labels.compose("project") == Some(&docker.files.name);
+            let is_own = volume.labels.compose("project") == Some(&docker.source.name);
             let key = volume
                 .labels
                 .compose("volume")

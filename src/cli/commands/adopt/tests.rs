@@ -1,11 +1,14 @@
 //! Tests the comparison of a project's files with its containers. Scenarios run adoptions against a real Docker.
 
+use std::collections::BTreeMap;
+
 use mill_local::docker::{Container, Image, Volume};
 use serde_json::json;
 
 use super::differences;
 use super::docker_project::RunningProject;
-use super::journal::{Journal, Stage};
+use super::neighbours;
+use super::records::{Journal, Records};
 use super::storage::StoragePlan;
 use crate::invocation::Invocation;
 
@@ -28,6 +31,7 @@ fn docker() -> RunningProject {
         "Id": "1", "Name": "/shop-db-1", "Image": "image", "Created": "",
         "State": {"Running": true, "Paused": false, "StartedAt": ""},
         "Config": {
+            "Image": "postgres",
             "Env": ["HASH=$2a", "PASSWORD=tulip"],
             "Cmd": ["serve", "--password", "tulip"],
             "Labels": {"com.docker.compose.service": "db"},
@@ -47,7 +51,7 @@ fn docker() -> RunningProject {
     .unwrap();
 
     let mut docker = RunningProject { containers: vec![container], ..RunningProject::default() };
-    docker.files.name = "shop".to_owned();
+    docker.source.name = "shop".to_owned();
     docker.images.insert("image".to_owned(), Image::default());
     for name in ["shop_db_data", "shop_reports", "shop_old", "blog_reports", &anonymous] {
         let labels = name.split_once('_').map(
@@ -70,7 +74,7 @@ fn compare(file: &str, docker: &RunningProject) -> StoragePlan {
         crate::config_file::ComposeFiles::here(&Invocation::in_directory(directory.path()))
             .prepare(true)
             .unwrap();
-    let mut plan = StoragePlan::make(docker, &project, &parsed.spec);
+    let mut plan = StoragePlan::make(docker, &project, &parsed.spec, &BTreeMap::new());
     plan.obstacles.extend(differences::find(docker, &project.model, &parsed.spec));
     plan
 }
@@ -92,6 +96,11 @@ fn files_that_differ_from_the_container_are_an_obstacle() {
         ("PASSWORD: tulip", "", "different values of PASSWORD"),
         ("--password tulip", "--password ${UNSET:-}", "a different `command`"),
         ("127.0.0.1:", "", "publish port 5432"),
+        ("ports:", "x-ports:", "publishes port 5432"),
+        ("image: postgres", "image: postgres:${TAG:-1}", "a different `image`"),
+        ("command:", "x-command:", "a different `command`"),
+        ("command:", "user: '70'\n    command:", "a different `user`"),
+        ("command:", "labels: {traefik.enable: 'true'}\n    command:", "a different `labels`"),
         ("'db_data:/data', ", "", "mounts shop_db_data at /data"),
         ("/srv/dumps", "/root/dumps", "mounts /srv/dumps at /dumps"),
         ("'db_data:/data'", "'db_data:/data', '/etc:/host'", "the mount at /host"),
@@ -103,22 +112,40 @@ fn files_that_differ_from_the_container_are_an_obstacle() {
 }
 
 #[test]
-fn other_container_with_the_same_volume_or_network_is_an_obstacle() {
-    let mut docker = docker();
-    docker.others = docker.containers.clone();
-    let obstacles = compare(FILE, &docker).obstacles.join("\n");
-    assert!(
-        obstacles.contains("the volume shop_db_data") && obstacles.contains("the network shop_default"),
-        "{obstacles}"
-    );
+fn neighbours_and_their_neighbours_must_be_named() {
+    let container = |project: &str, network: &str, volume: &str, is_running| {
+        let mut container = docker().containers.remove(0);
+        for (label, value) in [("project", project), ("oneoff", "False")] {
+            container.config.labels.0.insert(format!("com.docker.compose.{label}"), value.to_owned());
+        }
+        let endpoint = container.network_settings.networks.pop_first().unwrap().1;
+        container.network_settings.networks.insert(network.to_owned(), endpoint);
+        container.mounts.truncate(1);
+        container.mounts[0].name = Some(volume.to_owned());
+        container.state.running = is_running;
+        container
+    };
+    let all = [
+        container("shop", "proxy", "a", true),
+        container("edge", "proxy", "static", true),
+        container("blog", "own", "static", false),
+        container("wiki", "other", "b", true),
+    ];
+    let named = |names: &str| names.split(' ').map(|name| name.parse().unwrap()).collect();
+
+    let hint = neighbours::check(&named("shop"), &all).unwrap_err().hint.unwrap();
+    assert!(hint.contains("start blog") && hint.ends_with("`mill adopt blog edge shop`"), "{hint}");
+    assert!(neighbours::check(&named("blog edge shop"), &all).is_ok());
+    assert!(neighbours::check(&named("wiki"), &all).is_ok());
+    assert_eq!(neighbours::shared_volumes(&named("blog edge shop"), &all), ["static".to_owned()].into());
 }
 
 #[test]
-fn stored_journal_gives_the_way_back() {
+fn journal_of_an_earlier_version_gives_the_way_back() {
     let journal: Journal = serde_json::from_str(include_str!("golden/journal.json")).unwrap();
-    assert_eq!(journal.stage, Stage::Switching);
+    let records = Records { all: [("shop".parse().unwrap(), journal.into())].into(), ..Records::default() };
     assert_eq!(
-        journal.docker_commands(),
+        records.docker_commands(),
         ["docker update --restart=on-failure:3 shop-db-1", "docker start shop-db-1"]
     );
 }

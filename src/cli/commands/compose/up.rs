@@ -194,7 +194,7 @@ pub(super) async fn deploy(
         }
         Ok::<_, CliError>((deployment, (!deploy.state.is_over()).then_some(deploy.id)))
     };
-    let (deployment, id) = on_stderr(ui, deploy).await?;
+    let (deployment, id) = Box::pin(on_stderr(ui, deploy)).await?;
     known.remember();
     warn_of_optional_failures(ui, &api, target, &deployment).await?;
     Ok(FinishedDeploy { api, deployment, id })

@@ -103,6 +103,8 @@ pub(super) struct SourceFacts {
     pub(super) has_files: bool,
     /// True if it has such a file that Git doesn't ignore.
     pub(super) has_tracked_files: bool,
+    /// True if it is being adopted, and every checkout has files of it.
+    pub(super) is_committed: bool,
     /// True for a small file of text.
     pub(super) is_text: bool,
     /// True if it has source code of the application that its volume, if it has one, lacks.
@@ -119,6 +121,8 @@ pub(super) struct DeployedFacts {
     pub(super) is_content: bool,
     pub(super) is_host_path: bool,
     pub(super) has_volume: bool,
+    /// True if its host path is the one that Docker's containers had. The files may be the server's own, such as certificates.
+    pub(super) is_adopted: bool,
 }
 
 pub(super) type Verdict = Result<(MountKind, MountReason), Refusal>;
@@ -170,14 +174,17 @@ fn content_reason(facts: &Facts) -> Option<MountReason> {
         Access::SharedFile => (source.upload == Upload::Inline).then_some(MountReason::Unpinned),
         // Otherwise no edit of a laptop or of CI would ever arrive.
         Access::ReadOnly if deployed.is_host_path => {
-            let may_stay = matches!(pinning, Pinning::Possible | Pinning::Free);
+            let may_stay = matches!(pinning, Pinning::Possible | Pinning::Free)
+                || pinning == Pinning::Remote && deployed.is_adopted;
             (!may_stay && source.upload == Upload::Inline && source.has_files)
                 .then_some(MountReason::ReadOnly)
         }
         Access::ReadOnly => {
             let is_uploaded = match source.upload {
                 // A bind mount of one file misses each edit that replaces the file, as those of Git and most editors do.
-                Upload::Inline => source.is_file || pinning != Pinning::Free || deployed.has_volume,
+                Upload::Inline => {
+                    source.is_file || source.is_committed || pinning != Pinning::Free || deployed.has_volume
+                }
                 Upload::Image => !can_mount || deployed.has_volume,
                 Upload::Impossible => false,
             };

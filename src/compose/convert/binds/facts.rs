@@ -60,6 +60,7 @@ impl<'a> Converter<'a> {
             is_copyable: kind != PathKind::Other && !self.is_above_project(path),
             has_files: !files.is_empty(),
             has_tracked_files: files.iter().any(|file| !file.is_ignored),
+            is_committed: self.model.committed_files.iter().any(|file| file.starts_with(path)),
             is_text: kind == PathKind::File && self.is_text(path),
             has_new_code: is_application && new.code.is_some(),
             is_live: self.is_live(path, kind),
@@ -86,12 +87,16 @@ impl<'a> Converter<'a> {
     }
 
     fn deployed_facts(&self, workload: &Workload<'_>, mount: Mount<'_>) -> DeployedFacts {
-        let is_host_path = self.deployed_source(mount).is_some();
+        let on_node = self.deployed_source(mount);
+        let is_host_path = on_node.is_some();
+        let is_adopted = on_node
+            .zip(self.model.deployed.adoption.as_ref())
+            .is_some_and(|(path, it)| it.paths.contains(&path));
         let has_volume = self.existing_local_volume(mount.source).is_some();
         let own = deployed_service(&self.model.deployed, workload.name);
         let is_content = own.is_some_and(|service| service.has_upload(mount.target))
             || !is_host_path && !has_volume && self.usage.uploaded.contains(mount.source);
-        DeployedFacts { is_content, is_host_path, has_volume }
+        DeployedFacts { is_content, is_host_path, has_volume, is_adopted }
     }
 
     pub(super) fn scan(&mut self, path: &Path) -> Rc<[ScannedFile]> {

@@ -1,6 +1,7 @@
 //! Writes the part of a golden log that has kept layers, anonymous volumes and an origin.
 
 use mill_model::Commit;
+use mill_model::adoption::{AdoptedContainer, AdoptedVolume, Adoption, AdoptionStage, ComposeSource};
 use mill_model::choices::DeployChoices;
 use mill_model::compose::{Domain, Preview, ProjectOrigin};
 use mill_model::maintenance::Maintenance;
@@ -99,6 +100,7 @@ fn records_a_preview(author: &mut Author, project: ProjectName) {
         services: [name(0)].into(),
         volumes: [("Keep_Me".to_owned(), "data".parse().unwrap())].into(),
     };
+    records_an_adoption(author, &project);
     let mut pulled = origin.images.clone();
     pulled.insert(name(1), "r.test/tool:v1".parse().unwrap());
     author.writes(4, Command::RecordPulls(project.clone(), pulled));
@@ -132,4 +134,51 @@ pub(super) fn deletes_its_variables(author: &mut Author) {
     let (secret, by) = (|| "my-app/mill.variables".parse().unwrap(), || "laptop".to_owned());
     author.writes(4, Command::SetSecret { secret: secret(), sealed: vec![7; 8], by: by() });
     author.writes(4, Command::DeleteSecret { secret: secret(), by: by() });
+}
+
+fn records_an_adoption(author: &mut Author, project: &ProjectName) {
+    let text = || "/srv/a".to_owned();
+    let source = ComposeSource {
+        name: "my_app".to_owned(),
+        directory: text(),
+        files: vec![text()],
+        env_files: vec![text()],
+        services: ["web".to_owned()].into(),
+        docker_socket: Some("drop-service".to_owned()),
+        variables: ["TAG".to_owned()].into(),
+        digests: [format!("sha256:{}", "ab".repeat(32)).parse().unwrap()].into(),
+    };
+    let replica = Some(mill_model::volume::ReplicaPath { service: name(0), slot: 1, path: text() });
+    let container = AdoptedContainer {
+        id: "4b1d".to_owned(),
+        name: "my_app-web-1".to_owned(),
+        service: "web".to_owned(),
+        restart: "always".to_owned(),
+        was_running: true,
+        started_at: "2026-01-01T00:00:00Z".to_owned(),
+        last_start: Some("2026-01-02T00:00:00Z".to_owned()),
+        start_order: 2,
+        ports: [80].into(),
+    };
+    let other: ProjectName = "edge".parse().unwrap();
+    let adoption = Adoption {
+        node: "node-1".parse().unwrap(),
+        stage: AdoptionStage::Adopted,
+        neighbours: [other.clone()].into(),
+        source,
+        images: [(name(0), "r.test/app:v1".parse().unwrap())].into(),
+        volumes: [(
+            "data".parse().unwrap(),
+            AdoptedVolume { docker_name: "my_app_data".to_owned(), replica },
+        )]
+        .into(),
+        shared_volumes: [("static".to_owned(), text())].into(),
+        paths: [text()].into(),
+        networks: ["proxy".to_owned()].into(),
+        containers: vec![container],
+        deploy: Some(DeployId(1)),
+    };
+    author
+        .writes(4, Command::SetAdoptions([(project.clone(), Some(adoption.clone())), (other, None)].into()));
+    assert_eq!(author.cluster.adoptions[project], adoption);
 }

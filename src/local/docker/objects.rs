@@ -1,37 +1,11 @@
-//! Inspects, stops and starts the Compose projects of this machine's Docker Engine, with its command line.
+//! Defines the parts of `docker inspect` that Mill reads.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
-use std::io;
-use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::path::PathBuf;
 
-use serde::de::DeserializeOwned;
-use serde::{Deserialize, Deserializer, Serialize};
-use thiserror::Error;
-use tokio::process::Command;
-
-use crate::image::{ArchiveError, temporary_file};
-
-/// The user's context may name another machine, whose paths mean nothing here.
-const HOST: &str = "--host=unix:///run/docker.sock";
-
-/// The files by which a running engine is known. A connection to its socket would make systemd start a stopped one.
-const PID_FILES: [&str; 2] = ["/run/docker.pid", "/run/snap.docker/docker.pid"];
+use serde::{Deserialize, Deserializer};
 
 const TCP_LISTEN: &str = "0A";
-
-#[derive(Debug, Error)]
-pub enum DockerError {
-    #[error("`docker` can't be run")]
-    Program(#[from] io::Error),
-    #[error("`docker {command}` failed: {message}")]
-    Failed { command: String, message: String },
-    #[error("the output of `docker inspect` can't be read")]
-    Output(#[from] serde_json::Error),
-    #[error(transparent)]
-    Archive(#[from] ArchiveError),
-}
 
 /// A part of the output of `docker container inspect`.
 #[derive(Debug, Default, Clone, Deserialize)]
@@ -49,6 +23,22 @@ pub struct Container {
     #[serde(deserialize_with = "or_empty")]
     pub mounts: Vec<Mount>,
     pub network_settings: NetworkSettings,
+    /// Only the containerd store has it.
+    pub image_manifest_descriptor: Option<Descriptor>,
+}
+
+#[derive(Debug, Default, Clone, Deserialize)]
+pub struct Descriptor {
+    pub digest: String,
+    #[serde(default)]
+    pub platform: Platform,
+}
+
+#[derive(Debug, Default, Clone, Deserialize)]
+#[serde(default)]
+pub struct Platform {
+    pub os: String,
+    pub architecture: String,
 }
 
 #[derive(Debug, Default, Clone, Deserialize)]
@@ -60,11 +50,29 @@ pub struct ContainerState {
     #[serde(default)]
     pub pid: u32,
     pub started_at: String,
+    #[serde(default)]
+    pub restarting: bool,
 }
 
 #[derive(Debug, Default, Clone, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct ContainerConfig {
+    /// The name by which the container was given its image.
+    #[serde(default)]
+    pub image: String,
+    #[serde(default)]
+    pub user: String,
+    #[serde(default)]
+    pub working_dir: String,
+    #[serde(default)]
+    pub hostname: String,
+    #[serde(default, deserialize_with = "or_empty")]
+    pub entrypoint: Vec<String>,
+    #[serde(default, deserialize_with = "or_empty")]
+    pub healthcheck: HealthCheck,
+    /// By names such as `80/tcp`.
+    #[serde(default, deserialize_with = "or_empty")]
+    pub exposed_ports: BTreeMap<String, serde::de::IgnoredAny>,
     #[serde(default, deserialize_with = "or_empty")]
     pub env: Vec<String>,
     #[serde(default, deserialize_with = "or_empty")]
@@ -75,15 +83,24 @@ pub struct ContainerConfig {
 
 #[derive(Debug, Default, Clone, Deserialize)]
 #[serde(rename_all = "PascalCase")]
+pub struct HealthCheck {
+    #[serde(default, deserialize_with = "or_empty")]
+    pub test: Vec<String>,
+}
+
+#[derive(Debug, Default, Clone, Deserialize)]
+#[serde(rename_all = "PascalCase")]
 pub struct HostConfig {
     pub restart_policy: RestartPolicy,
     pub auto_remove: bool,
+    #[serde(default)]
+    pub network_mode: String,
     /// By the container's port: `80/tcp`.
     #[serde(default, deserialize_with = "or_empty")]
     pub port_bindings: BTreeMap<String, Option<Vec<PortBinding>>>,
 }
 
-#[derive(Debug, Default, Clone, Serialize, Deserialize)]
+#[derive(Debug, Default, Clone, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct RestartPolicy {
     name: String,
@@ -115,7 +132,31 @@ pub struct Mount {
 #[serde(rename_all = "PascalCase")]
 pub struct NetworkSettings {
     #[serde(default, deserialize_with = "or_empty")]
-    pub networks: BTreeMap<String, serde::de::IgnoredAny>,
+    pub networks: BTreeMap<String, Endpoint>,
+}
+
+/// A container's settings for one network.
+#[derive(Debug, Default, Clone, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct Endpoint {
+    /// Empty before the container's first start.
+    #[serde(rename = "NetworkID")]
+    pub network_id: String,
+    #[serde(deserialize_with = "or_empty")]
+    pub aliases: Vec<String>,
+    #[serde(deserialize_with = "or_empty")]
+    pub links: Vec<String>,
+    #[serde(rename = "IPAMConfig", deserialize_with = "or_empty")]
+    pub addresses: FixedAddresses,
+}
+
+#[derive(Debug, Default, Clone, Deserialize)]
+#[serde(default)]
+pub struct FixedAddresses {
+    #[serde(rename = "IPv4Address")]
+    pub ipv4: Option<String>,
+    #[serde(rename = "IPv6Address")]
+    pub ipv6: Option<String>,
 }
 
 #[derive(Debug, Default, Clone, Deserialize)]
@@ -133,6 +174,9 @@ pub struct Volume {
 #[derive(Debug, Default, Clone, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Image {
+    /// An ID or a name by which Docker finds it.
+    pub id: String,
+    pub descriptor: Option<Descriptor>,
     #[serde(default, deserialize_with = "or_empty")]
     pub repo_digests: Vec<String>,
     #[serde(default, deserialize_with = "or_empty")]
@@ -159,6 +203,31 @@ impl Container {
 
     pub fn label(&self, name: &str) -> Option<&str> {
         self.config.labels.compose(name)
+    }
+
+    /// Returns the name of its Compose project.
+    pub fn project(&self) -> Option<&str> {
+        // An image that Compose has built passes the labels of project and service on to any container.
+        self.label("oneoff").and(self.label("project"))
+    }
+
+    /// Returns true for a container of `docker compose run`.
+    pub fn is_one_off(&self) -> bool {
+        self.label("oneoff") == Some("True")
+    }
+
+    /// Lists its networks, without Docker's own, on which containers don't find each other by name.
+    pub fn networks(&self) -> impl Iterator<Item = &String> {
+        self.network_settings
+            .networks
+            .keys()
+            .filter(|name| !["bridge", "host", "none"].contains(&name.as_str()))
+    }
+
+    /// Lists the paths of the machine that it mounts for writing.
+    pub fn written_paths(&self) -> impl Iterator<Item = &String> {
+        let binds = self.mounts.iter().filter(|mount| mount.kind == "bind" && mount.is_writable);
+        binds.map(|mount| &mount.source)
     }
 
     /// Lists the TCP ports on which its network namespace listens (`proc_net`(5)).
@@ -200,99 +269,19 @@ impl Volume {
 }
 
 impl RestartPolicy {
-    /// Returns it as an option of `docker update`.
-    pub fn option(&self) -> String {
+    /// Returns it as `docker update --restart` takes it.
+    pub fn value(&self) -> String {
         match (self.name.as_str(), self.maximum_retry_count) {
-            ("", _) => "--restart=no".to_owned(),
-            (name, 0) => format!("--restart={name}"),
-            (name, count) => format!("--restart={name}:{count}"),
+            ("", _) => "no".to_owned(),
+            (name, 0) => name.to_owned(),
+            (name, count) => format!("{name}:{count}"),
         }
     }
 }
 
-pub fn is_running() -> bool {
-    PID_FILES.iter().any(|path| Path::new(path).exists())
-}
-
-/// Lists all containers, also the stopped ones.
-///
-/// # Errors
-/// Docker fails.
-pub async fn containers() -> Result<Vec<Container>, DockerError> {
-    inspect("container", run(&["ps", "--all", "--quiet"]).await?.lines().collect()).await
-}
-
-/// Lists all volumes.
-///
-/// # Errors
-/// Docker fails.
-pub async fn volumes() -> Result<Vec<Volume>, DockerError> {
-    inspect("volume", run(&["volume", "ls", "--quiet"]).await?.lines().collect()).await
-}
-
-/// Describes an image.
-///
-/// # Errors
-/// Docker doesn't have it.
-pub async fn image(id: &str) -> Result<Image, DockerError> {
-    Ok(serde_json::from_str(&run(&["image", "inspect", "--format={{json .}}", id]).await?)?)
-}
-
-/// Returns the archive of an image.
-///
-/// # Errors
-/// Docker doesn't have it, or the disk is full.
-pub async fn save(id: &str) -> Result<File, DockerError> {
-    let archive = temporary_file()?;
-    run_into(&["save", id], archive.try_clone()?.into()).await?;
-    Ok(archive)
-}
-
-/// Runs `docker`, and returns its output.
-///
-/// # Errors
-/// It fails.
-pub async fn run(arguments: &[&str]) -> Result<String, DockerError> {
-    run_into(arguments, Stdio::piped()).await
-}
-
-async fn run_into(arguments: &[&str], stdout: Stdio) -> Result<String, DockerError> {
-    let output = command(arguments).stdout(stdout).spawn()?.wait_with_output().await?;
-    if !output.status.success() {
-        return Err(failure(arguments, &output.stderr));
-    }
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
-}
-
-/// Leaves out the objects that were removed since they were listed.
-async fn inspect<T: DeserializeOwned>(kind: &str, names: Vec<&str>) -> Result<Vec<T>, DockerError> {
-    if names.is_empty() {
-        return Ok(vec![]);
-    }
-    let output = command(&[kind, "inspect", "--"]).args(names).output().await?;
-    let errors = String::from_utf8_lossy(&output.stderr).to_lowercase();
-    if !output.status.success() && !errors.lines().all(|line| line.contains(&format!("no such {kind}"))) {
-        return Err(failure(&["inspect"], &output.stderr));
-    }
-    Ok(serde_json::from_slice(&output.stdout)?)
-}
-
-fn command(arguments: &[&str]) -> Command {
-    let mut command = Command::new("docker");
-    command.arg(HOST).args(arguments).env_remove("DOCKER_TLS_VERIFY");
-    command.stdin(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true);
-    // A second Ctrl-C must not interrupt the command that starts the containers again.
-    #[cfg(unix)]
-    command.process_group(0);
-    command
-}
-
-fn failure(arguments: &[&str], stderr: &[u8]) -> DockerError {
-    let message = String::from_utf8_lossy(stderr).split_whitespace().collect::<Vec<_>>().join(" ");
-    DockerError::Failed { command: arguments.first().copied().unwrap_or_default().to_owned(), message }
-}
-
 /// Docker writes `null` for empty lists and maps.
-fn or_empty<'de, D: Deserializer<'de>, T: Default + Deserialize<'de>>(from: D) -> Result<T, D::Error> {
+pub(super) fn or_empty<'de, D: Deserializer<'de>, T: Default + Deserialize<'de>>(
+    from: D,
+) -> Result<T, D::Error> {
     Option::deserialize(from).map(Option::unwrap_or_default)
 }
