@@ -10,7 +10,7 @@ use mill_e2e::harness::rotation::Results;
 use mill_e2e::harness::runner::{self, Parallelism, Setup};
 use mill_e2e::harness::{Context as _, Failed, containerd, images, namespaces};
 use mill_e2e::scenarios::{
-    APPLICATIONS, CORE, FURTHER, NFS, ON_DOCKER, ON_STOCK_SERVERS, QUICK, Scenario, ScenarioSetup,
+    ADOPTION, APPLICATIONS, CORE, FURTHER, NFS, ON_DOCKER, ON_STOCK_SERVERS, QUICK, Scenario, ScenarioSetup,
     has_docker_compose,
 };
 
@@ -98,10 +98,9 @@ fn run(args: &[String], known: &[&'static [Scenario]], parallelism: Parallelism)
                 .or_fail("stdout")?;
         }
     }
-    if options.names == ["all"] && !has_docker_compose() {
-        for Scenario { name, .. } in
-            scenarios.extract_if(.., |it| ON_DOCKER.iter().any(|other| other.name == it.name))
-        {
+    if (options.due || options.names == ["all"]) && !has_docker_compose() {
+        let needs_compose = |name| ON_DOCKER.iter().chain([&ADOPTION]).any(|other| other.name == name);
+        for Scenario { name, .. } in scenarios.extract_if(.., |it| needs_compose(it.name)) {
             writeln!(io::stdout(), "skipped: {name} needs Docker Compose 2 or later as `docker-compose`")
                 .or_fail("stdout")?;
         }

@@ -26,14 +26,12 @@ pub(crate) fn start_with_networks(host: &Host, registry: SocketAddr) -> Result<R
 fn start_with(host: &Host, registry: SocketAddr, has_networks: bool) -> Result<Running, Failed> {
     // Below the cgroup of Mill's containers, its programs would keep listening sockets off the network.
     let cgroup = if has_networks { "-docker" } else { "/docker" };
-    let config = json!({
+    let mut config = json!({
         "hosts": [SOCKET],
         "containerd": containerd::SOCKET,
         "data-root": host.folder.join("docker"),
         "exec-root": "/run/docker",
         "pidfile": "/run/docker.pid",
-        // Docker 20.10 would write this key to the machine's /etc/docker.
-        "deprecated-key-path": host.folder.join("docker-key.json"),
         "cgroup-parent": format!("{}{cgroup}", host.cgroup_parent()?),
         "exec-opts": ["native.cgroupdriver=cgroupfs"],
         "insecure-registries": [registry.to_string()],
@@ -41,6 +39,13 @@ fn start_with(host: &Host, registry: SocketAddr, has_networks: bool) -> Result<R
         "bridge": if has_networks { "" } else { "none" },
         "iptables": has_networks,
     });
+    if host.run("dockerd --version")?.contains("version 20.") {
+        // It would write this key to the machine's /etc/docker.
+        config["deprecated-key-path"] = json!(host.folder.join("docker-key.json"));
+    } else {
+        config["features"] = json!({"containerd-snapshotter": true});
+    }
+
     let file = host.folder.join("docker.json");
     fs::write(&file, config.to_string()).or_fail(file.display())?;
     let mut command = host.command("dockerd");

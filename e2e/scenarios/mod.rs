@@ -80,6 +80,7 @@ mod unmodified;
 mod upgraded;
 mod volumes;
 
+pub use adoption::WHOLE_HOST as ADOPTION;
 pub use like_docker::{APPLICATIONS, ON_DOCKER, has_docker_compose};
 pub use nfs::NFS;
 pub use stock_debian::ON_STOCK_SERVERS;
@@ -157,6 +158,7 @@ pub const FURTHER: &[Scenario] = &[
     like_docker::LIFECYCLE,
     bad_day::BAD_DAY,
     day_two::DAY_TWO,
+    ADOPTION,
     like_docker::KEYS,
     random_kills::CONTAINERD,
     endurance::HUNDRED,
@@ -258,6 +260,7 @@ pub const AREAS: &[(&[&str], &[Scenario])] = &[
         ],
         &[over_ssh::OVER_SSH, behind_nat::BEHIND_NAT],
     ),
+    (&["src/cli/commands/adopt/", "src/local/docker/", "actors/monitor/docker_check.rs"], &[ADOPTION]),
     (&["actors/keys/", "actors/monitor/expiry.rs", "src/api/client/"], &[ca_ends::CA_ENDS]),
     (
         &["src/cli/project/", "src/compose/", "src/fsm/storage.rs"],

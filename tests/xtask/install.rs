@@ -1,5 +1,6 @@
 //! Installs the packages that a fresh machine lacks, with apt-get.
 
+use std::env;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::thread;
@@ -47,7 +48,11 @@ const NEEDED_FOR_CI: &[(&str, &str)] = &[
     ("mmdebstrap", "mmdebstrap"),
     ("systemd-nspawn", "systemd-container"),
     ("dpkg-deb", "dpkg"),
+    ("dockerd", "docker.io"),
 ];
+
+/// Packages that releases after Debian 12 have split off, or have in a version that is new enough.
+const AFTER_DEBIAN_12: [&str; 4] = ["virtiofsd", "docker-cli", "docker-buildx", "docker-compose"];
 
 /// Programs that emulate a machine and list the modules of its kernel, with their packages.
 const NEEDED_FOR_MACHINES: &[(&str, &str)] = &[
@@ -74,7 +79,6 @@ const NEEDED_FOR_PEERS: &[(&str, &str)] = &[
     ("caddy", "caddy"),
     ("knotd", "knot"),
     ("dnsperf", "dnsperf"),
-    ("dockerd", "docker.io"),
 ];
 
 /// Pinned version of cargo-deny. A newer one may add complaints that were not reviewed yet.
@@ -86,6 +90,9 @@ const SCHEMATHESIS: &str = "4.32.5";
 
 /// Pinned version of actionlint, which checks GitHub workflows. Debian has none.
 const ACTIONLINT: &str = "1.7.12";
+
+/// Pinned version of Docker Compose, for a machine without one. Debian 12 has only version 1.
+const COMPOSE: &str = "5.5.1";
 
 /// Number of attempts to run apt-get while another process holds its lock, and the pause between them.
 const ATTEMPTS: usize = 30;
@@ -105,7 +112,9 @@ pub(crate) fn all(house: &Workspace) -> Result<(), CommandError> {
 /// Installs the packages of all scenarios and linters, but builds no tool.
 pub(crate) fn packages() -> Result<(), CommandError> {
     for_tests()?;
-    missing_of(NEEDED_FOR_CI)
+    missing_of(NEEDED_FOR_CI)?;
+    // Debian 12's docker.io has brought it.
+    missing_of(&[("docker", "docker-cli")])
 }
 
 /// Installs what is missing for `cargo prove` and `cargo test`.
@@ -130,7 +139,7 @@ pub(crate) fn for_arm() -> Result<(), CommandError> {
     missing_of(NEEDED_FOR_ARM)
 }
 
-/// Returns the packages that scenarios need in a release of Debian after 12, where virtiofsd has its own.
+/// Returns the packages that scenarios need in a release of Debian after 12.
 pub(crate) fn packages_of_scenarios() -> impl Iterator<Item = &'static str> {
     NEEDED_FOR_DEMO
         .iter()
@@ -138,7 +147,7 @@ pub(crate) fn packages_of_scenarios() -> impl Iterator<Item = &'static str> {
         .chain(NEEDED_FOR_CI)
         .chain(NEEDED_FOR_MACHINES)
         .map(|(_, package)| *package)
-        .chain(["virtiofsd"])
+        .chain(AFTER_DEBIAN_12)
 }
 
 /// Installs what is missing to run scenarios on another kernel.
@@ -306,6 +315,16 @@ pub(crate) fn actionlint(house: &Workspace) -> Result<Option<Shell>, CommandErro
     let programs =
         from_conda(house, &format!("actionlint-{ACTIONLINT}"), &[format!("actionlint={ACTIONLINT}")])?;
     Ok(programs.map(|programs| Shell::new(programs.join("actionlint"))))
+}
+
+/// Returns a `PATH` that has conda-forge's Docker Compose. `None` if the machine has its own, or no micromamba.
+pub(crate) fn path_with_compose(house: &Workspace) -> Result<Option<String>, CommandError> {
+    let version = || Shell::new("docker-compose").args(["version", "--short"]).read();
+    if is_there("docker-compose") && version().is_ok_and(|version| !version.starts_with("1.")) {
+        return Ok(None);
+    }
+    let programs = from_conda(house, &format!("compose-{COMPOSE}"), &[format!("docker-compose={COMPOSE}")])?;
+    Ok(programs.map(|programs| format!("{}:{}", programs.display(), env::var("PATH").unwrap_or_default())))
 }
 
 /// cargo-deny, ours or the machine's.

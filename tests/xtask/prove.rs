@@ -9,6 +9,7 @@ use crate::debian;
 use crate::dist;
 use crate::install;
 use crate::lint::{advisories, static_checks};
+use crate::prerequisites::is_there;
 use crate::previous_version::{self, RELEASES};
 use crate::room;
 use crate::shell::{CommandError, Shell};
@@ -170,7 +171,7 @@ pub(crate) fn scenarios(house: &Workspace, names: &[&str]) -> Result<ExitCode, C
     }
     let program = match suite {
         Some(suite) => debian::within(house, suite, &house.runner())?,
-        None => Shell::new(house.runner()),
+        None => local_runner(house)?,
     };
     Ok(code(with_setup(program, house, profile, "run")?.args(names).status()?.success()))
 }
@@ -236,7 +237,17 @@ fn sim(house: &Workspace) -> Shell {
 
 /// The runner of scenarios and benchmarks, for the `mill` of a profile.
 fn runner(house: &Workspace, profile: Profile, what: &str) -> Result<Shell, CommandError> {
-    with_setup(Shell::new(house.runner()), house, profile, what)
+    with_setup(local_runner(house)?, house, profile, what)
+}
+
+fn local_runner(house: &Workspace) -> Result<Shell, CommandError> {
+    let runner = Shell::new(house.runner());
+    // `cargo prove` installs no Docker, and then needs no Compose.
+    let path = if is_there("dockerd") { install::path_with_compose(house)? } else { None };
+    Ok(match path {
+        Some(path) => runner.env("PATH", &path),
+        None => runner,
+    })
 }
 
 /// Adds the runner's arguments to a command that starts it.
