@@ -98,6 +98,7 @@ pub(super) async fn start(records: &Records, patience: Duration) -> Result<(), C
         let own = ran.flat_map(|(project, saved)| successors(&current, project, saved));
         let exited = own.filter(|it| !it.state.running || it.state.restarting);
         on_containers(&["restart"], exited.map(|it| it.id.as_str())).await?;
+        sleep(SETTLE_TIME).await;
     }
     await_ports(records, &saved, deadline, OnRestart::Wait).await
 }
