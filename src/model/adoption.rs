@@ -9,7 +9,7 @@ use crate::names::VolumeName;
 use crate::volume::ReplicaPath;
 use crate::{DeployId, Digest, ImageRef, NodeName, ProjectName, WorkloadName};
 
-/// Largest request for the records of one switch, as JSON. It has room for 500 containers, and bounds a log entry.
+/// Largest request for the records of one switch, as JSON. It fits 500 containers, and bounds a log entry.
 pub const ADOPTIONS_BYTES_MAX: usize = 256 << 10;
 
 /// New records by their projects. `None` deletes one.

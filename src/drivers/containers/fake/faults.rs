@@ -39,7 +39,7 @@ impl FakeContainers {
         self.changed();
     }
 
-    /// The runtime is out of reach until [`Self::repair`]; what runs goes on.
+    /// The runtime is out of reach until [`Self::repair`]; containers keep running.
     pub fn break_down(&self) {
         self.state().broken = true;
         self.changed();
@@ -59,7 +59,7 @@ impl FakeContainers {
         self.changed();
     }
 
-    /// The kernel kills another process in a container because it reached its memory ceiling.
+    /// The kernel kills another process in a container because it reached its memory limit.
     pub fn kill_for_memory(&self, name: &ContainerName) {
         if let Some(fake) = self.state().containers.get_mut(name) {
             let count = fake.oom.map_or(0, |kills| kills.count) + 1;
