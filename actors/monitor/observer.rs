@@ -64,6 +64,7 @@ impl Observer {
             outages,
             role,
             halted,
+            revert: *self.published.revert.borrow(),
             trouble,
             jump,
             moment,

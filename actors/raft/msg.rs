@@ -6,9 +6,10 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use bytes::Bytes;
+use mill_consensus::Revert;
 use mill_fsm::{Cluster, Command, CommandOutput, Halt, Rejected};
 use mill_model::outage::Outages;
-use mill_model::{Leadership, NodeId, Term, Timings};
+use mill_model::{Leadership, NodeId, Term, Timestamp, Timings};
 use strum::IntoStaticStr;
 use thiserror::Error;
 use tokio::sync::watch;
@@ -164,6 +165,10 @@ pub struct PublishedState {
     pub halted: watch::Sender<Option<Halt>>,
     /// Reason that the log can't be read or written at the moment, such as a full disk. `None` if it can.
     pub trouble: watch::Sender<Option<String>>,
+    /// Set while a reverted disk keeps this node from voting, following or leading.
+    pub revert: watch::Sender<Option<Revert>>,
+    /// The state's time before the first entry of the last term in which this node has led.
+    pub previous_term_end: watch::Sender<Timestamp>,
     /// True if other nodes report that this node was removed from the cluster.
     pub removed: watch::Sender<bool>,
     /// The log doesn't publish this one but goes by it: who should vote follows from it.
@@ -195,6 +200,8 @@ impl Default for PublishedState {
             log_end: watch::Sender::default(),
             halted: watch::Sender::new(None),
             trouble: watch::Sender::new(None),
+            revert: watch::Sender::default(),
+            previous_term_end: watch::Sender::default(),
             removed: watch::Sender::new(false),
             down: watch::Sender::new(Arc::default()),
             outages: watch::Sender::default(),
@@ -229,6 +236,7 @@ impl PublishedState {
         self.log_end.send_replace(LogEnd::default());
         self.removed.send_replace(false);
         self.halted.send_replace(None);
+        self.revert.send_replace(None);
         self.trouble.send_replace(None);
         self.down.send_replace(Arc::default());
         self.outages.send_replace(Outages::new());

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use mill_consensus::Revert;
 use mill_model::{NodeId, Term, Timings};
+use tracing::{error, info, warn};
 
 use super::{LogEnd, PublishedState, Raft};
 
@@ -48,5 +50,29 @@ impl Raft {
         });
         let (term, index) = self.replica.log_end();
         log_end.send_replace(LogEnd { term: Term(term), index });
+        self.publish_revert();
+    }
+
+    fn publish_revert(&self) {
+        let revert = self.replica.revert();
+        if *self.args.published.revert.borrow() == revert {
+            return;
+        }
+        self.args.published.revert.send_replace(revert);
+        match revert {
+            None => info!("this node's Raft log agrees with the leader's again"),
+            Some(Revert::CatchingUp { index }) => {
+                warn!(index, "this node's disk was restored to an earlier state; catching up");
+            }
+            Some(Revert::LeaderBehind { leader, .. }) => {
+                error!(leader, "the leader was restored to an earlier state than this node's");
+            }
+            Some(Revert::FollowerAhead { follower }) => {
+                error!(
+                    follower,
+                    "this node was restored to an earlier state than a follower's, and stops leading"
+                );
+            }
+        }
     }
 }

@@ -415,7 +415,10 @@ impl Raft {
         self.replica.applied(committed.index);
         // A leader knows what is committed once something of its own term is (the Raft paper, §8).
         let knows = self.role.leader == Some(self.args.node) && self.role.term.0 == committed.term;
-        self.members_due |= knows && !self.role.is_leading;
+        if knows && !self.role.is_leading {
+            self.members_due = true;
+            self.args.published.previous_term_end.send_replace(self.cluster.time);
+        }
         self.role.is_leading |= knows;
     }
 

@@ -41,6 +41,18 @@ impl Service {
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
     }
 
+    /// Waits until this node's log has an entry of a leader. A leader that was restored to an earlier state never gets one in,
+    /// and would remove the containers that it doesn't know.
+    async fn follow(&self, term: Term) -> Result<(), Status> {
+        let PublishedState { log_end, trouble, .. } = &self.published;
+        let mut log_end = log_end.subscribe();
+        let follows = log_end.wait_for(|end| end.term == term || trouble.borrow().is_some());
+        match tokio::time::timeout(self.published.extend_timeout(self.timings.ask_deadline), follows).await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(_)) | Err(_) => Err(Status::unavailable("the node has no entry of this leader")),
+        }
+    }
+
     /// Waits until this node's state is so far.
     async fn reach(&self, index: u64) -> Result<(), Status> {
         let mut cluster = self.published.cluster.subscribe();
@@ -58,6 +70,7 @@ impl Agent for Service {
 
     async fn open(&self, request: Request<v1::OpenRequest>) -> Result<Response<Self::OpenStream>, Status> {
         let term = Term(request.into_inner().term);
+        self.follow(term).await?;
         let (sender, said) = mpsc::channel::<NodeEvent>(NEWS_MAX);
         let path = self.agent.path().clone();
         // Dropped by the agent it ends the stream, and the leader's session with it.

@@ -18,6 +18,7 @@
 pub mod access;
 pub mod actors;
 pub mod adoption;
+mod alarm;
 pub mod allocs;
 pub mod archives;
 pub mod audit;

@@ -65,6 +65,17 @@ pub struct Quorum {
     pub log_term: u64,
     /// Number of that entry. Of the nodes with the latest term, the one with the highest number knows most.
     pub log_index: u64,
+    /// Present after one of the two nodes was restored to an earlier state.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub conflicts_with: Option<StateConflict>,
+}
+
+/// A node whose state has diverged from that of the answering node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct StateConflict {
+    pub node: NodeName,
+    /// True if that node has the changes that the restore has undone.
+    pub is_newer: bool,
 }
 
 /// A node that votes.
@@ -166,3 +177,8 @@ pub struct Restoration {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub repinned: Vec<Workload>,
 }
+
+pub(crate) const RESTORED: mill_model::Advice = mill_model::Advice::mend(
+    "the restored node has stopped leading, so that the nodes don't diverge; containers keep running, but writes are refused",
+    "run `mill recover` on the node whose state you want to keep; the others then take that state",
+);

@@ -20,6 +20,7 @@
 //!   leader would lose its majority by that.
 //! - **Elections with entries in flight.** A sole voter that campaigns before its log is persisted hits an assertion,
 //!   so it waits.
+//! - **Reverted disks.** raft-rs panics if a follower has lost entries, and lets the logs diverge if a leader has.
 
 mod log;
 mod machine;
@@ -32,7 +33,9 @@ mod tests;
 use bytes::Bytes;
 use thiserror::Error;
 
-pub use machine::{CAUGHT_UP_WITHIN, ProposalPosition, ProposeError, RaftNode, ReadError, snapshot_index};
+pub use machine::{
+    CAUGHT_UP_WITHIN, ProposalPosition, ProposeError, RaftNode, ReadError, Revert, snapshot_index,
+};
 pub use membership::{Change, ChangeRefused, Membership, VOTERS_MAX};
 pub use validate::StepError;
 

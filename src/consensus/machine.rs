@@ -2,6 +2,7 @@
 
 mod changes;
 mod pacing;
+mod restored;
 
 use std::collections::VecDeque;
 
@@ -19,6 +20,7 @@ use crate::{
     Ready, Role, Settings, SnapshotMetadata,
 };
 pub use changes::CAUGHT_UP_WITHIN;
+pub use restored::Revert;
 
 /// A node that lags this many entries behind what is committed doesn't campaign: raft-rs reads them all at once
 /// to do so, and such a leader would keep everyone waiting anyway.
@@ -39,6 +41,9 @@ pub struct RaftNode {
     /// Only one in so many ticks counts towards elections. It also slows the batches for learners.
     congestion_factor: u64,
     held_acks: pacing::HeldAcks,
+    revert: Option<Revert>,
+    /// The last term whose leader has sent an append that fitted this log, since the start.
+    matched_in: u64,
 }
 
 /// A proposal on its way.
@@ -122,6 +127,8 @@ impl RaftNode {
             ticks: 0,
             congestion_factor: 1,
             held_acks: pacing::HeldAcks::new(),
+            revert: None,
+            matched_in: 0,
             members: VecDeque::from([(applied, members)]),
         };
         machine.draw_timeout();
@@ -144,8 +151,8 @@ impl RaftNode {
         let raft = &self.raw.raft;
         if raft.state == StateRole::Leader {
             self.leave_joint();
-        } else if raft.election_elapsed + 1 >= self.timeout && !self.may_campaign() {
-            return;
+        } else if raft.election_elapsed + 1 >= self.timeout {
+            return self.campaign_after_timeout();
         }
         self.with(|raw| raw.tick());
         let raft = &self.raw.raft;
@@ -178,6 +185,7 @@ impl RaftNode {
     /// Asks for an election now. Nothing happens on a leader, a learner, or while the log is behind.
     pub fn campaign(&mut self) {
         if self.raw.raft.promotable() && self.may_campaign() {
+            self.skip_terms();
             // It fails on nothing but a message's kind, which is right.
             let _never = self.with(RawNode::campaign);
         }
@@ -192,7 +200,8 @@ impl RaftNode {
         let last = raft.raft_log.last_index();
         let here =
             LocalPosition { id: raft.id, term: raft.term, last, entry_bytes_max: self.entry_bytes_max };
-        let mut message = validate::message(bytes, &here)?;
+        let committed = self.commit_index();
+        let Some(mut message) = self.screen(validate::message(bytes, &here)?) else { return Ok(()) };
         let from = message.from;
         match message.get_msg_type() {
             MessageType::MsgTimeoutNow if !self.may_campaign() => return Ok(()),
@@ -200,7 +209,9 @@ impl RaftNode {
             _ => {}
         }
         let Some(message) = self.pace(message) else { return Ok(()) };
-        match self.with(|raw| raw.step(message)) {
+        let result = self.with(|raw| raw.step(message));
+        self.end_revert(committed);
+        match result {
             Err(Error::StepPeerNotFound) => Err(StepError::Stranger { from }),
             // What remains are words on proposals, which don't come this way.
             Ok(()) | Err(_) => Ok(()),
@@ -416,11 +427,11 @@ impl RaftNode {
     fn may_campaign(&self) -> bool {
         let log = &self.raw.raft.raft_log;
         let persisted = log.persisted == log.last_index() && log.unstable_snapshot().is_none();
-        persisted && log.committed - log.applied <= CAMPAIGN_LAG_MAX
+        persisted && log.committed - log.applied <= CAMPAIGN_LAG_MAX && self.revert.is_none()
     }
 
-    /// Returns true if a rejection is new. A rejection of an index that the follower already has is late (or the
-    /// follower lost its log, which can't be handled here). A hint below the follower's known index is raised to it.
+    /// Returns true if a rejection is new. A rejection of an index that the follower already has is late. A
+    /// hint below the follower's known index is raised to it.
     fn fresh(&self, message: &mut Message) -> bool {
         let Some(progress) = self.raw.raft.prs().get(message.from) else { return true };
         if self.raw.raft.state != StateRole::Leader || message.term != self.raw.raft.term {

@@ -12,6 +12,7 @@ use crate::{HardState, SnapshotMetadata};
 mod after_0_7_0;
 mod garbage;
 mod load;
+mod restored;
 mod stories;
 
 /// A node: its machine, what is durable, and what is on its way to be.

@@ -24,14 +24,6 @@ pub enum StepError {
     /// Its fields contradict each other.
     #[error("raft message from node {from} contradicts itself")]
     Nonsense { from: u64 },
-    /// The leader knows that this node persisted entries which it doesn't have: its disk lost what it had
-    /// confirmed. It must leave and join anew.
-    #[error("the leader expects index {expected}, but the local log ends at {last}")]
-    LostLog {
-        /// Log index that the leader assumes is persisted here.
-        expected: u64,
-        last: u64,
-    },
     /// An answer from a node that isn't a member.
     #[error("node {from} isn't a member")]
     Stranger { from: u64 },
@@ -85,9 +77,6 @@ pub(crate) fn message(bytes: &[u8], here: &LocalPosition) -> Result<Message, Ste
         && message.index > here.last
     {
         return Err(StepError::Nonsense { from });
-    }
-    if kind == M::MsgHeartbeat && message.term >= here.term && message.commit > here.last {
-        return Err(StepError::LostLog { expected: message.commit, last: here.last });
     }
     Ok(message)
 }

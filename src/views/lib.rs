@@ -45,6 +45,7 @@ use mill_api::plan::NodeRefusal;
 use mill_api::pulling::Pulling;
 use mill_control::leader::{DownNodes, ahead};
 use mill_control::prefetch::{PrefetchReport, PrefetchState, PrefetchStatus};
+use mill_control::replica::Revert;
 use mill_fsm::{Cluster, Deploy, EventKind, Halt};
 use mill_model::outage::Outages;
 use mill_model::{
@@ -69,6 +70,7 @@ pub struct View<'a> {
     pub role: Leadership,
     /// Reason why this node no longer applies the log. `None` if it does.
     pub halted: Option<Halt>,
+    pub revert: Option<Revert>,
     /// Reason why the log can't be read or written.
     pub trouble: Option<String>,
     /// The last time that its wall clock was set.

@@ -7,9 +7,10 @@ use std::time::Duration;
 use mill_api::status::Alarm;
 use mill_control::backups::{Trouble, troubles};
 use mill_control::certificates::{CertificateProblem, ProblemCause, problems};
+use mill_control::replica::Revert;
 use mill_fsm::Runnable;
 use mill_model::volume::file_server;
-use mill_model::{ClockJump, NodeName, ProjectName, Timestamp};
+use mill_model::{ClockJump, NodeId, NodeName, ProjectName, Timestamp};
 
 use super::View;
 
@@ -57,6 +58,7 @@ pub fn of_node(view: &View<'_>, node: &NodeName) -> Vec<Warning> {
             Alarm::Sealed,
             moment.is_sealed.then(|| ": containers with secrets wait for `mill unseal`".to_owned()),
         ),
+        (Alarm::Restored, view.revert.and_then(|revert| describe_revert(view, node, revert))),
         (Alarm::Halted, view.halted.as_ref().map(|halt| format!(": {halt}"))),
         (
             Alarm::Unmapped,
@@ -137,6 +139,16 @@ pub(crate) fn certificate_problem(problem: &CertificateProblem<'_>, now: Timesta
         }
     };
     format!("{host} {state}{why}")
+}
+
+/// `None` if the node needs no help.
+fn describe_revert(view: &View<'_>, here: &NodeName, revert: Revert) -> Option<String> {
+    let (restored, newer) = match revert {
+        Revert::CatchingUp { .. } => return None,
+        Revert::LeaderBehind { leader, .. } => (view.node_name(NodeId(leader)), here.clone()),
+        Revert::FollowerAhead { follower } => (here.clone(), view.node_name(NodeId(follower))),
+    };
+    Some(format!(": {restored} lacks changes that {newer} has; run `mill recover` on {newer} to keep them"))
 }
 
 /// A warning for each project whose containers on this node wait for a file server.

@@ -3,9 +3,13 @@
 use futures::future::join_all;
 use mill_actors::backups::store::state_backup;
 use mill_actors::raft::{self, LogEnd};
+use mill_api::recovery::StateConflict;
 use mill_api::recovery::{self, Backup, Quorum, Recovery, Restoration, RestoreRequest, Voter};
 use mill_api::{ApiError, Code};
+use mill_control::replica::Revert;
 use mill_fsm::Command;
+use mill_model::NodeId;
+use mill_views::View;
 use tokio::time::timeout;
 
 use super::daemon::{is_free, to_its_end};
@@ -39,7 +43,10 @@ async fn recover(Call { server, .. }: Call) -> Answer<Recovery> {
             .because("it runs containers only, and doesn't have the cluster's keys")
             .hint("recover at a node whose roles include `primary`: `mill nodes`"));
     }
-    server.refuse_if_another_knows_more(&quorum).await?;
+    // After a revert the logs have diverged, and their ends say nothing.
+    if quorum.conflicts_with.is_none() {
+        server.refuse_if_another_knows_more(&quorum).await?;
+    }
     let log = server.raft.borrow().clone().ok_or_else(|| not_taken(&quorum))?;
     let deadline = server.timings.write_deadline;
     let taken = log.ask(deadline, raft::Msg::TakeOver).await.map_err(|error| unanswered(&error))?;
@@ -109,6 +116,7 @@ impl Server {
                 .collect(),
             log_term: term.0,
             log_index: index,
+            conflicts_with: view.revert.and_then(|revert| conflict(&view, revert)),
         }
     }
 
@@ -132,4 +140,13 @@ impl Server {
             None => Ok(()),
         }
     }
+}
+
+fn conflict(view: &View<'_>, revert: Revert) -> Option<StateConflict> {
+    let (other, is_newer) = match revert {
+        Revert::CatchingUp { .. } => return None,
+        Revert::LeaderBehind { leader, .. } => (leader, false),
+        Revert::FollowerAhead { follower } => (follower, true),
+    };
+    Some(StateConflict { node: view.node_name(NodeId(other)), is_newer })
 }

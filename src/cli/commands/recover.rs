@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use clap::Args;
-use mill_api::recovery::{Quorum, Recovery};
+use mill_api::recovery::{Quorum, Recovery, StateConflict};
 
 use crate::connection::ConnectionArgs;
 use crate::error::CliError;
@@ -17,6 +17,8 @@ use crate::ui::{Terminal, Ui};
 /// A cluster accepts changes only while more than half of its voters are up. Containers keep running without a quorum.
 /// If the lost nodes won't return, run this command as root on a surviving node to make it the only voter. It keeps its
 /// copy of the projects, secrets, tokens and history. Nodes that do return receive its state.
+///
+/// After the leader was restored from a snapshot, run it on the node whose state you want to keep.
 #[derive(Debug, Args)]
 pub(crate) struct RecoverArgs {
     /// Skip the confirmation prompt
@@ -46,6 +48,21 @@ pub(crate) async fn run(
 
 /// Describes what is lost, what the recovery does, and its risk.
 fn describe(quorum: &Quorum) -> String {
+    let here = &quorum.node;
+    match &quorum.conflicts_with {
+        Some(StateConflict { node, is_newer: true }) => format!(
+            "{here} was restored to an earlier state. All later changes, which {node} has, will be lost: deploys, secrets \
+             and the locations of volumes. To keep them, run this command on {node} instead."
+        ),
+        Some(StateConflict { node, is_newer: false }) => format!(
+            "{node} was restored to an earlier state, and will get the state of {here}. Changes that only {node} has \
+             accepted since will be lost."
+        ),
+        None => describe_lost_quorum(quorum),
+    }
+}
+
+fn describe_lost_quorum(quorum: &Quorum) -> String {
     let (up, away) = (quorum.voters_that_are(true), quorum.voters_that_are(false));
     let up = if up.is_empty() { "none".to_owned() } else { up.join(", ") };
     let mut text = format!(

@@ -144,25 +144,6 @@ fn a_joint_configuration_is_left_also_when_its_leader_dies_before_applying_it() 
     }
 }
 
-/// raft-rs panics on a heartbeat that commits more than the log has: the disk lied.
-#[test]
-fn a_leader_that_counts_on_entries_lost_here_is_refused() {
-    let mut cluster = Cluster::new(4, &[1, 2, 3]);
-    let leader = cluster.elect();
-    (0..10).for_each(|number| assert!(cluster.propose(&number.to_string())));
-    cluster.tick();
-    let victim = leader % 3 + 1;
-    cluster.node(victim).durable.entries.truncate(3);
-    cluster.node(victim).durable.hard_state.commit = 2;
-    cluster.restart(victim);
-    let term = cluster.machine(leader).term();
-    let mut heartbeat = Message::default();
-    heartbeat.set_msg_type(MessageType::MsgHeartbeat);
-    (heartbeat.from, heartbeat.to, heartbeat.term, heartbeat.commit) = (leader, victim, term, 9);
-    let refused = cluster.machine(victim).step(&bytes(&heartbeat));
-    assert_eq!(refused, Err(crate::StepError::LostLog { expected: 9, last: 4 }));
-}
-
 #[test]
 fn what_contradicts_itself_is_no_start() {
     let mark = Some(first_mark(&voters(&[1])));

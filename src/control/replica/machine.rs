@@ -251,6 +251,10 @@ impl Replica {
         self.machine.leader()
     }
 
+    pub fn revert(&self) -> Option<consensus::Revert> {
+        self.machine.revert()
+    }
+
     /// The members in force. A node that isn't among them any more stops.
     pub fn members(&self) -> Membership {
         self.machine.members()

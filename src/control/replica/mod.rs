@@ -20,6 +20,7 @@
 
 use bytes::Bytes;
 use mill_consensus as consensus;
+pub use mill_consensus::Revert;
 use mill_consensus::{
     Change, ChangeRefused, Committed, InitialState, InvalidInitialState, Membership, OutgoingMessage,
     ProposalPosition, ProposeError, RaftNode, ReadError, ReadReady, Ready, Role, Settings, StepError,

@@ -187,7 +187,11 @@ fn a_voter_that_takes_over_leads_alone_with_a_log_that_no_other_can_have_a_part_
     let mut alone = Replica::take_over(&Config::new(1, 1), recovered, b"all".to_vec()).unwrap();
     let effects = settle(&mut alone);
     assert_eq!(effects.install, Some(Snapshot { index: 9 + TAKEOVER_GAP, data: b"all".to_vec() }));
-    assert_eq!(effects.role, Some((Role::Leader, 6 + TAKEOVER_GAP)));
+    assert!(
+        matches!(effects.role, Some((Role::Leader, term)) if term > 5 + TAKEOVER_GAP),
+        "{:?}",
+        effects.role
+    );
     assert_eq!(alone.members(), Membership::sole(1));
     let proposed = alone.propose(b"new".to_vec()).unwrap();
     assert_eq!(commands(&settle(&mut alone)), [Bytes::from_static(b"new")]);

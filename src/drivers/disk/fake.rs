@@ -55,7 +55,7 @@ pub struct FakeDisk {
     state: Arc<Mutex<State>>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct State {
     folders: BTreeMap<PathBuf, Folder>,
     locked: BTreeSet<PathBuf>,
@@ -99,6 +99,14 @@ impl FakeDisk {
         for folder in folders.values_mut() {
             folder.crash(crash, random);
         }
+    }
+
+    /// Returns an independent disk with this one's content, as a provider's snapshot has it.
+    #[must_use]
+    pub fn snapshot(&self) -> Self {
+        let copy = Self { state: Arc::new(Mutex::new(self.state().clone())) };
+        copy.crash(Crash::Torn);
+        copy
     }
 
     /// Returns the number of changes and syncs requested so far.

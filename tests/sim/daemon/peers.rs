@@ -24,6 +24,14 @@ impl Raft {
         self.replica.members().voters.into_iter().map(NodeId).collect()
     }
 
+    pub(crate) fn follows(&self) -> bool {
+        matches!(self.replica.role(), Role::Follower { leader: Some(_) })
+    }
+
+    pub(crate) fn has_applied_log_of(&self, other: &Self) -> bool {
+        self.replica.term() == other.replica.term() && self.applied() >= other.replica.last_index()
+    }
+
     /// Keeps a state that is written down.
     pub(super) fn hold(&mut self, index: u64, state: Vec<u8>) {
         self.states.push_back((index, state));

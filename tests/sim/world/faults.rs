@@ -67,6 +67,9 @@ impl World {
             self.cut_off();
             return Ok(());
         }
+        if self.is_cluster() && self.dice.percent(20) {
+            return self.snapshot_or_revert();
+        }
         match self.dice.below(120) {
             0..12 if !self.here.volumes.is_empty() => return self.detach_data(),
             0..40 => self.here.fuse = Some(self.dice.below(60)),

@@ -22,6 +22,8 @@ pub(crate) struct Machine {
     /// Milliseconds by which its wall clock is off.
     pub(crate) skew: i64,
     pub(crate) disk: FakeDisk,
+    /// An earlier state of the disk, to which it may be reverted.
+    pub(crate) snapshot: Option<FakeDisk>,
     pub(crate) records: BTreeMap<AllocId, FakeRecord>,
     pub(crate) space: Space,
     pub(crate) volumes: BTreeMap<VolumeId, VolumeFiles>,
@@ -51,6 +53,7 @@ impl Machine {
             id,
             skew: 0,
             disk: FakeDisk::new(dice.draw()),
+            snapshot: None,
             records: BTreeMap::new(),
             space: Space::default(),
             volumes: BTreeMap::new(),

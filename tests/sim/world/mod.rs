@@ -8,6 +8,7 @@ pub(crate) mod log;
 pub(crate) mod machine;
 mod missing_data;
 mod outages;
+mod reverts;
 pub(crate) mod rules;
 mod standbys;
 pub(crate) mod tally;

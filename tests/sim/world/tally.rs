@@ -41,6 +41,7 @@ tally! {
     failovers: "volumes failed over",
     backups: "volumes backed up",
     restores: "volumes restored",
+    reverts: "disks reverted to a snapshot",
     detachments: "disks and directories gone missing",
     adoptions: "volumes adopted",
     volumes_removed: "volumes removed",

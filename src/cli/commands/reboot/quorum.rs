@@ -67,7 +67,14 @@ mod tests {
         let voters = nodes.iter().zip(letters.chars()).filter(|(_, letter)| "V?v".contains(*letter));
         let voters =
             voters.map(|(node, letter)| Voter { node: node.name.clone(), up: letter != 'v' }).collect();
-        let quorum = Quorum { node: nodes[0].name.clone(), leader: None, voters, log_term: 1, log_index: 1 };
+        let quorum = Quorum {
+            node: nodes[0].name.clone(),
+            leader: None,
+            voters,
+            log_term: 1,
+            log_index: 1,
+            conflicts_with: None,
+        };
         check(&quorum, &nodes, &nodes[0].name).is_ok()
     }
 

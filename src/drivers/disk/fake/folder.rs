@@ -12,7 +12,7 @@ const SECTOR: usize = 512;
 
 type Id = u64;
 
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Clone)]
 pub(super) struct Folder {
     next: Id,
     files: BTreeMap<Id, Inode>,
@@ -48,7 +48,7 @@ impl NameChange {
     }
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Clone)]
 struct Inode {
     now: Vec<u8>,
     durable: Vec<u8>,

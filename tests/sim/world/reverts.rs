@@ -1,0 +1,39 @@
+//! Takes snapshots of a machine's Raft disk, and reverts it to them.
+
+use mill_drivers::disk::Crash;
+use mill_model::NodeId;
+
+use super::log::note;
+use super::{SimResult, World};
+
+impl World {
+    /// Takes a snapshot, or reverts to the one that the machine has.
+    pub(super) fn snapshot_or_revert(&mut self) -> SimResult {
+        if self.here.rot.is_some() || !self.is_redundant() {
+            return Ok(());
+        }
+        let Some(snapshot) = self.here.snapshot.take() else {
+            note!(self, "a snapshot of the disk is taken");
+            self.here.snapshot = Some(self.here.disk.snapshot());
+            return Ok(());
+        };
+        note!(self, "the disk is reverted to its snapshot");
+        self.tally.reverts += 1;
+        self.die(Crash::Torn)?;
+        self.mend_log();
+        self.here.disk = snapshot;
+        Ok(())
+    }
+
+    /// Returns true if this node follows, and all others have every entry that it has. Otherwise a revert is a second failure.
+    fn is_redundant(&self) -> bool {
+        let Some(own) = self.here.daemon.as_ref().map(|daemon| &daemon.raft) else { return false };
+        let has_all = |node: &NodeId| {
+            let other = self.machine(*node).and_then(|machine| machine.daemon.as_ref());
+            other.is_some_and(|other| other.raft.has_applied_log_of(own))
+        };
+        own.follows()
+            && own.cluster.nodes.contains_key(&self.here.id)
+            && own.cluster.nodes.keys().all(has_all)
+    }
+}
