@@ -88,6 +88,10 @@ pub struct Channels {
     pub known_addresses: watch::Sender<BTreeSet<std::net::Ipv4Addr>>,
     pub volumes: Arc<VolumeProgress>,
     pub confirmations: Confirmations,
+    /// The start of this daemon, as its API reports it.
+    pub running_since: watch::Sender<Timestamp>,
+    /// Set when this machine has been marked as a clone.
+    pub is_clone: watch::Sender<bool>,
     /// File servers of this node's containers that don't answer.
     pub silent_servers: watch::Sender<BTreeSet<String>>,
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use mill_api::recovery::Backup;
 use mill_api::secrets::Value;
+use mill_control::backups::History;
 use mill_drivers::error_chain;
 use mill_drivers::node_directory::ClusterKeys;
 use mill_drivers::seal::Seal;
@@ -13,15 +14,22 @@ use mill_drivers::store::{
     JOB_RETRY_TIME, SaveSource, StoreAccess, StoreAnswer, StoreError, StoreRequest, StoreTask, Stores,
 };
 use mill_fsm::backup::BackupStore;
+use mill_fsm::level::RESTORED_MACHINES;
 use mill_fsm::{Cluster, DataRefusal};
+use mill_model::backup::StatePosition;
 use mill_model::{NodeName, SecretBox, Timestamp};
+use tokio::time::timeout;
 use tracing::warn;
+
+use crate::member::MemberContext;
 
 pub struct OpenStore {
     driver: Arc<dyn Stores>,
     pub access: StoreAccess,
     pub retry_time: Duration,
     series: String,
+    /// The position that new snapshots record. [`Self::for_writing`] sets it.
+    pub position: Option<StatePosition>,
 }
 
 impl OpenStore {
@@ -38,7 +46,33 @@ impl OpenStore {
             access,
             retry_time: JOB_RETRY_TIME,
             series: store.series.clone(),
+            position: None,
         })
+    }
+
+    /// Opens and lists the store for work that changes it.
+    ///
+    /// # Errors
+    /// The store can't be listed, or has backups of the machine that this one is a copy of.
+    pub async fn for_writing(node: &MemberContext) -> Result<(Self, StoreAnswer), StoreError> {
+        let drivers = &node.outside.drivers;
+        let mut store = Self::of(&node.cluster(), &drivers.stores, &*drivers.seal)?;
+        let listed = store.list().await?;
+
+        // Between an election and its epoch, the state has a position that it won't recognize later.
+        let settled = node.until_some(|| Some(node.cluster()).filter(|cluster| !lacks_epoch(node, cluster)));
+        let cluster = timeout(node.timings.write_deadline, settled)
+            .await
+            .map_err(|_| StoreError::failed("the cluster has no leader"))?;
+        if let Some(newer) = History::new(&cluster, &listed.snapshots).of_original() {
+            return Err(StoreError::failed(format_args!(
+                "this server is a clone, or was restored from a snapshot: the store has newer backups, up to {}. Unless the \
+                 original still runs, restore what you need and run `mill backup store` with the location again",
+                newer.at
+            )));
+        }
+        store.position = cluster.position();
+        Ok((store, listed))
     }
 
     pub async fn run(&self, task: StoreTask, done: Arc<AtomicU64>) -> Result<StoreAnswer, StoreError> {
@@ -56,7 +90,11 @@ impl OpenStore {
         sources: Vec<SaveSource>,
         done: Arc<AtomicU64>,
     ) -> Result<StoreAnswer, StoreError> {
-        self.run(StoreTask::Save { series: self.series.clone(), at, sources }, done).await
+        self.run(
+            StoreTask::Save { series: self.series.clone(), at, written_by: self.position, sources },
+            done,
+        )
+        .await
     }
 
     /// Removes expired snapshots. A failure takes nothing from the new backup, and the next one tries again.
@@ -69,6 +107,14 @@ impl OpenStore {
             Err(error) => warn!(%error, "expired backups can't be removed"),
         }
     }
+}
+
+/// Returns true if the cluster writes backups, and hasn't recorded the present term.
+pub(crate) fn lacks_epoch(node: &MemberContext, cluster: &Cluster) -> bool {
+    let term = node.published.role.borrow().term;
+    cluster.level >= RESTORED_MACHINES
+        && cluster.writable_store().is_some()
+        && cluster.epoch().is_none_or(|epoch| epoch.term != term)
 }
 
 /// Work with the store ends when this value changes.

@@ -1,6 +1,7 @@
 //! Starts a member's background jobs, each as an actor of its own (see [`crate::kit::Job`]).
 
 mod durations;
+mod epoch;
 mod image_copies;
 mod key_rotation;
 mod level;
@@ -21,6 +22,7 @@ use crate::member::JobContext;
 /// Starts all jobs as children of the caller.
 pub fn start(ctx: &ActorContext<impl Actor>, context: &JobContext) -> Result<(), ChildError> {
     context.spawn(ctx, "durations", durations::Durations::new)?;
+    context.spawn(ctx, "epoch", epoch::EpochRecord)?;
     context.spawn(ctx, "image-copies", image_copies::CopyJob::new)?;
     context.spawn(ctx, "key-rotation", key_rotation::KeyRotation)?;
     context.spawn(ctx, "level", level::LevelUpgrade)?;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use mill_fsm::{Cluster, Command};
 
+use crate::clones::running_at;
 use crate::kit::{Job, JobError, JobResult};
 use crate::member::{JobContext, MemberContext};
 
@@ -22,12 +23,28 @@ impl Job for Registration {
 
     async fn run(&mut self, (): ()) -> JobResult {
         let JobContext { node, log } = &self.0;
+        refuse_to_displace(node).await?;
         match log.write(Command::RegisterNode(node.facts(&node.cluster()))).await {
             Ok(_) => Ok("registered this node".to_owned()),
             Err(error) if error.is_rejection() => Err(JobError::from(error).retry_after(REJECTED_PAUSE)),
             Err(error) => Err(error.into()),
         }
     }
+}
+
+/// A machine that returns after its snapshot has taken its place elsewhere is the clone now.
+async fn refuse_to_displace(node: &MemberContext) -> Result<(), JobError> {
+    let MemberContext { identity, home, settings, channels, .. } = node;
+    let registered = node.cluster().nodes.get(&identity.node).map(|known| known.facts.advertise);
+    let Some(address) = registered.filter(|address| *address != identity.advertise) else { return Ok(()) };
+    let since = running_at(home, identity, address, settings.listen.port()).await;
+    if since.is_none_or(|since| since == *channels.running_since.borrow()) {
+        return Ok(());
+    }
+
+    home.mark_as_clone(address).map_err(|error| JobError::because("a clone can't be marked", &error))?;
+    channels.is_clone.send_replace(true);
+    Err(JobError::new(format_args!("another machine runs as this node at {address}")))
 }
 
 /// Waits until the replicated facts differ from the node's own.

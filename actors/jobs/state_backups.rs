@@ -16,7 +16,7 @@ use mill_model::{ImageId, SecretBox, Timestamp};
 use tracing::warn;
 
 use crate::backups::images;
-use crate::backups::store::{OpenStore, location, record_duration, state_backup};
+use crate::backups::store::{OpenStore, lacks_epoch, location, record_duration, state_backup};
 use crate::kit::{Job, JobError, JobResult};
 use crate::member::{JobContext, MemberContext};
 
@@ -29,7 +29,7 @@ impl Job for StateBackups {
         let node = &self.0.node;
         node.until_due(|| {
             let cluster = node.cluster();
-            let is_able = node.is_leading() && node.follows_keys(&cluster);
+            let is_able = node.is_leading() && node.follows_keys(&cluster) && !lacks_epoch(node, &cluster);
             is_able.then(|| state_due(&cluster, node.now(), &node.timings))?
         })
         .await;
@@ -83,10 +83,8 @@ async fn save(
     cluster: &Arc<Cluster>,
     at: Timestamp,
 ) -> Result<(Snapshot, StateSaved), StoreError> {
-    let drivers = &node.outside.drivers;
-    let store = OpenStore::of(cluster, &drivers.stores, &*drivers.seal)?;
+    let (store, listed) = OpenStore::for_writing(node).await?;
     let status = cluster.backup_store.as_ref().map(|store| store.status.clone()).unwrap_or_default();
-    let listed = store.list().await?;
     let history = History::new(cluster, &listed.snapshots);
     let is_saved = |id: &ImageId| history.image(id).is_some_and(|snapshot| history.is_own(snapshot));
     let mut image_failure = save_images(node, cluster, &store, &history, is_saved).await;

@@ -34,10 +34,9 @@ impl Job for StorePrune {
         let JobContext { node, log } = &self.0;
         let cluster = node.cluster();
         let at = node.now();
-        let drivers = &node.outside.drivers;
         let grace = prune_grace(&cluster, &node.published.down_nodes(&node.timings), at, &node.timings);
         let prune = async {
-            let store = OpenStore::of(&cluster, &drivers.stores, &*drivers.seal)?;
+            let (store, _) = OpenStore::for_writing(node).await?;
             store.run(StoreTask::Prune { grace }, Arc::default()).await
         };
         let result = match while_responsible(node, &cluster, prune).await {

@@ -22,6 +22,7 @@ impl Node {
             data_dir: self.args.home.path().to_owned(),
             was: self.args.home.was(),
         };
+        self.channels.running_since.send_replace(about.since);
         let backend = NodeBackend {
             disk_survey: Arc::default(),
             outside: self.args.outside.clone(),

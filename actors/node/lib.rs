@@ -12,6 +12,7 @@
 
 mod api;
 pub mod backend;
+mod clones;
 mod decommission;
 mod disk_use;
 mod init;
@@ -91,6 +92,8 @@ pub enum Msg {
     HandOver,
     /// The machine shuts down: stop all containers, and reply when they are gone.
     Halt(Reply<()>),
+    /// Another machine may have been found to run as this node.
+    CloneFound,
     /// Nothing of what the cluster had run here is left.
     Emptied(Result<(), TaskPanicked>),
 }
@@ -178,6 +181,7 @@ impl Actor for Node {
         }
         let identity = args.home.identity()?;
         ctx.watch(args.published.removed.subscribe(), || Msg::Changed);
+        ctx.watch(channels.is_clone.subscribe(), || Msg::CloneFound);
         ctx.watch(args.published.role.subscribe(), || Msg::Changed);
         ctx.watch(args.published.cluster.subscribe(), || Msg::Changed);
         let mut state = Self {
@@ -195,6 +199,7 @@ impl Actor for Node {
         };
         match identity {
             Some(identity) => {
+                state.refuse_clone(&identity).await?;
                 let identity = state.current_identity(identity);
                 state.start_member(ctx, identity)?;
             }
@@ -226,6 +231,11 @@ impl Actor for Node {
                 Some(member) => member.agent.tell(agent::Msg::Halt(reply))?,
                 None => reply.send(()),
             },
+            Msg::CloneFound => {
+                if let Some(identity) = self.identity().cloned() {
+                    self.stay_out_if_clone(&identity).await?;
+                }
+            }
             Msg::Emptied(emptied) => {
                 emptied?;
                 self.reset_identity(ctx)?;

@@ -39,6 +39,7 @@ use mill_drivers::dns;
 use mill_drivers::ingress::Ingress;
 use mill_drivers::logs::Logs;
 use mill_drivers::mesh::Mesh;
+use mill_drivers::node_directory::CLONED;
 use mill_drivers::process::{AtomicFile, Lock, ProcessError, listen};
 use mill_model::Timings;
 use mill_rpc::v1::plane_server::PlaneServer;
@@ -155,7 +156,8 @@ impl kit::Actor for Plane {
         let kept = AtomicFile::at(args.config.data.join("tables"));
         let tables =
             ctx.spawn_child::<tables::Keeper>("tables", tables::Args { kept, published }, Restart::OnCrash)?;
-        let args_of_tunnel = tunnel::Args { mesh: args.mesh, tables: tables_seen.clone() };
+        let clone_mark = args.config.data.with_file_name(CLONED);
+        let args_of_tunnel = tunnel::Args { mesh: args.mesh, clone_mark, tables: tables_seen.clone() };
         let tunnel = ctx.spawn_child::<Tunnel>("tunnel", args_of_tunnel, Restart::Forever)?;
         let (trouble, ingress_trouble) = watch::channel(None);
         let ingress = args.ingress.clone();

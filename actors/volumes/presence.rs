@@ -4,7 +4,8 @@ use std::path::PathBuf;
 
 use mill_drivers::volumes::{MountedVolume, VolumeError, Volumes};
 use mill_fsm::Cluster;
-use mill_model::VolumeId;
+use mill_model::volume::Inspection;
+use mill_model::{Timestamp, VolumeId};
 
 /// Fails if the volume is missing, also if the state doesn't show that yet.
 pub(crate) async fn require_data(
@@ -16,8 +17,24 @@ pub(crate) async fn require_data(
     if volume.is_missing() {
         return Err(VolumeError::Missing);
     }
-    let found = volumes.inspect(id, volume.stamp(), volume.directory.as_ref().map(PathBuf::from)).await?;
+    let found = inspect_data(volumes, cluster, id, volume.stamp()).await?;
     if cluster.lacks_data(id, found) { Err(VolumeError::Missing) } else { Ok(()) }
+}
+
+/// Looks for the data with this stamp, and compares it with the volume's last sync.
+pub(crate) async fn inspect_data(
+    volumes: &dyn Volumes,
+    cluster: &Cluster,
+    id: &VolumeId,
+    stamp: Option<Timestamp>,
+) -> Result<Inspection, VolumeError> {
+    let directory = cluster.volumes.get(id).and_then(|volume| volume.directory.as_ref());
+    let found = volumes.inspect(id, stamp, directory.map(PathBuf::from)).await?;
+    let is_comparable = cluster.last_sync(id).is_some() && !cluster.lacks_data(id, found);
+    if is_comparable && cluster.is_outdated(id, volumes.sync_mark(id, stamp).await?) {
+        return Ok(Inspection::Outdated);
+    }
+    Ok(found)
 }
 
 /// Mounts the present data of one of this node's volumes, to read it.

@@ -133,6 +133,9 @@ pub struct Member {
     pub number: NodeId,
     /// True if a node had this number and was removed.
     pub removed: bool,
+    /// The start of the answering daemon, if that is this very node. With it, a clone learns that its original runs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub running_since: Option<mill_model::Timestamp>,
 }
 
 /// Options for the removal of a node.

@@ -23,6 +23,7 @@ use crate::cloud::Provider;
 use crate::data_origin::FormerData;
 use crate::deletion::Deletion;
 use crate::deploy::Deploy;
+use crate::epoch::Epochs;
 use crate::event::Event;
 use crate::idempotency::IdempotencyRecord;
 use crate::image::PushedImage;
@@ -91,6 +92,7 @@ pub struct Cluster {
     pub transfers: OrdMap<TransferId, Transfer>,
     pub leftovers: OrdSet<Leftover>,
     pub backup_store: Option<BackupStore>,
+    pub(crate) epochs: Epochs,
     pub recovery: VolumeRecovery,
     /// True for a test restore, which must not affect its original or what that uses.
     pub is_rehearsal: bool,
@@ -186,6 +188,7 @@ impl Default for Cluster {
             transfers: OrdMap::new(),
             leftovers: OrdSet::new(),
             backup_store: None,
+            epochs: Epochs::default(),
             recovery: VolumeRecovery::default(),
             is_rehearsal: false,
             provider: None,

@@ -11,7 +11,7 @@ use mill_model::node::NodeFacts;
 use mill_model::volume::ReplicaPath;
 use mill_model::{
     AllocId, AllocStatus, DeployId, ImageId, ImageRef, Issuer, LabelName, Labels, Networks, NodeId,
-    ProjectName, RegistryHost, Role, SecretId, SettingsChange, TaskSpec, Timestamp, TokenId, TokenName,
+    ProjectName, RegistryHost, Role, SecretId, SettingsChange, TaskSpec, Term, Timestamp, TokenId, TokenName,
     TransferId, VolumeId, Workload, WorkloadName,
 };
 
@@ -326,6 +326,11 @@ pub enum DataCommand {
     RestoreSecrets(ProjectName),
     /// Makes an imported volume the anonymous volume of a replica.
     AssignVolume(VolumeId, ReplicaPath),
+    /// Records that a leader has begun its term, with the state's time before that.
+    BeginEpoch {
+        term: Term,
+        previous_end: Timestamp,
+    },
 }
 
 impl From<DataCommand> for Command {

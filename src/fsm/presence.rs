@@ -5,6 +5,7 @@
 //!
 //! # Why
 //! - **A disk can't record its own absence.** Without this record, a disk that isn't mounted looks like a new volume.
+//! - **Reverted data looks complete.** Only the number of its last sync shows that it would overwrite a newer standby copy.
 //! - **An empty directory may be the data, or a bare mount point.** It is the data only if it is the directory that had the files.
 //!   A marker file can't decide that, because programs such as `initdb` refuse a directory that has one.
 
@@ -22,6 +23,8 @@ pub enum Presence {
     New,
     Present,
     Missing,
+    /// The node has data that is older than the standby copy, as after its disk was reverted. It counts as missing.
+    Outdated,
 }
 
 /// A node's finding about the data with this stamp.
@@ -30,14 +33,14 @@ pub struct PresenceReport {
     pub volume: VolumeId,
     pub node: NodeId,
     pub stamp: Option<Timestamp>,
-    pub is_missing: bool,
+    pub presence: Presence,
     /// `None` if the node has found no files.
     pub fingerprint: Option<Fingerprint>,
 }
 
 impl Volume {
     pub fn is_missing(&self) -> bool {
-        self.presence == Presence::Missing && !self.is_deleted
+        matches!(self.presence, Presence::Missing | Presence::Outdated) && !self.is_deleted
     }
 }
 
@@ -47,10 +50,11 @@ impl Cluster {
         let Some(volume) = self.volumes.get(id) else { return false };
         match found {
             Inspection::HasFiles(_) => false,
+            Inspection::Outdated => true,
             Inspection::Empty(fingerprint) => volume.fingerprint.is_some_and(|known| known != fingerprint),
             Inspection::Absent => match volume.presence {
                 Presence::New => false,
-                Presence::Present | Presence::Missing => true,
+                Presence::Present | Presence::Missing | Presence::Outdated => true,
                 Presence::Unrecorded => !self.awaits_first_start(id, volume),
             },
         }

@@ -12,9 +12,11 @@
 
 use std::time::Duration;
 
+use mill_model::volume::{SyncMark, SyncNumber};
 use mill_model::{NodeId, Timestamp, TransferId, VolumeId};
 
 use crate::cluster::Cluster;
+use crate::level::RESTORED_MACHINES;
 use crate::transfer::{Transfer, TransferState};
 use crate::volume::Volume;
 
@@ -96,6 +98,24 @@ impl Cluster {
     pub fn was_synced(&self, id: &VolumeId) -> bool {
         let source = self.standby(id).and_then(|standby| standby.synced).map(|synced| synced.source);
         self.volumes.get(id).is_some_and(|volume| source == Some(volume.stamp()))
+    }
+
+    /// The number that a volume's data must have on disk. `None` if it had no sync, or some node may not record numbers.
+    pub fn last_sync(&self, id: &VolumeId) -> Option<SyncNumber> {
+        if self.level < RESTORED_MACHINES || !self.was_synced(id) {
+            return None;
+        }
+        let standby = self.standby(id)?;
+        Some(SyncNumber { standby: standby.stamp, serial: standby.synced?.serial })
+    }
+
+    /// Returns true if a mark that was read after this state shows data from before the last sync.
+    pub fn is_outdated(&self, id: &VolumeId, mark: SyncMark) -> bool {
+        self.last_sync(id).is_some_and(|last| match mark {
+            SyncMark::Absent => true,
+            SyncMark::Unnumbered => false,
+            SyncMark::Numbered(number) => number < last,
+        })
     }
 
     /// The volumes that are synced together with this one, in order. Empty if it has no standby copy.

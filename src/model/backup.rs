@@ -18,6 +18,18 @@ pub struct Snapshot {
     pub at: Timestamp,
     /// Sum of the sizes of its files.
     pub bytes: Bytes,
+    /// `None` in snapshots before version 0.4.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub written_by: Option<StatePosition>,
+}
+
+/// A point in the history of a cluster's state.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StatePosition {
+    /// The time at which the leader began its term.
+    pub epoch: Timestamp,
+    /// The time of the state's last change.
+    pub time: Timestamp,
 }
 
 /// The data that a snapshot holds.

@@ -117,6 +117,26 @@ pub enum Inspection {
     Absent,
     Empty(Fingerprint),
     HasFiles(Fingerprint),
+    /// The data is there, but older than its standby copy.
+    Outdated,
+}
+
+/// The place of one sync among all of a volume's.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SyncNumber {
+    /// The stamp of the standby copy. Each copy counts its serials from 0.
+    pub standby: Timestamp,
+    pub serial: u64,
+}
+
+/// The record that a node keeps beside a volume of the last sync that it has sent.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub enum SyncMark {
+    #[default]
+    Absent,
+    /// Versions before 0.4 recorded no number.
+    Unnumbered,
+    Numbered(SyncNumber),
 }
 
 /// A copy that is to take a volume's place.

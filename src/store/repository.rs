@@ -57,12 +57,12 @@ pub(crate) fn run(
             return open_with_passphrase(&backend, &access, &passphrase, may_create);
         }
         StoreTask::List => snapshots::list(&open()?).map_err(explain)?,
-        StoreTask::Save { series, at, sources } => {
+        StoreTask::Save { series, at, written_by, sources } => {
             let store = open()?;
             if !has_key_file(&backend)? {
                 return Err(StoreError::NoKeyFile);
             }
-            save::run(&store, &series, at, &sources).map_err(explain)?
+            save::run(&store, &snapshots::Label { series, at, written_by }, &sources).map_err(explain)?
         }
         StoreTask::Forget { ids } => snapshots::forget(&open()?, &ids).map(|()| vec![])?,
         StoreTask::Restore { id, directory, size } => {

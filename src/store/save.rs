@@ -8,7 +8,6 @@ use std::io;
 use std::sync::Arc;
 
 use mill_drivers::store::SaveSource;
-use mill_model::Timestamp;
 use mill_model::backup::Snapshot;
 use rustic_core::repofile::{SnapshotFile, SnapshotId};
 use rustic_core::{BackupOptions, IndexedIdsStatus, Repository, RusticResult};
@@ -21,17 +20,16 @@ use crate::sparse::{self, SparseFiles};
 
 pub(crate) fn run(
     store: &Store,
-    series: &str,
-    at: Timestamp,
+    label: &snapshots::Label,
     sources: &[SaveSource],
 ) -> RusticResult<Vec<Snapshot>> {
     Survey::take(store)?;
-    let mut files = attempt(store, series, at, sources)?;
+    let mut files = attempt(store, label, sources)?;
     if files.is_none() {
         // This reads all files, but sends only what the store lacks.
         let without_parents: Vec<SaveSource> =
             sources.iter().map(|source| SaveSource { parent: None, ..source.clone() }).collect();
-        files = attempt(store, series, at, &without_parents)?;
+        files = attempt(store, label, &without_parents)?;
     }
     let lost = || store.backend.fatal(io::Error::other("the store has lost data that was just sent to it"));
     let mut saved = vec![];
@@ -47,14 +45,13 @@ pub(crate) fn run(
 /// Sends the data and returns the snapshot files. `None` if the store lacks some of their data afterwards.
 fn attempt(
     store: &Store,
-    series: &str,
-    at: Timestamp,
+    label: &snapshots::Label,
     sources: &[SaveSource],
 ) -> RusticResult<Option<Vec<SnapshotFile>>> {
     let known = store.reopen()?.to_indexed_ids()?;
     let mut drafts = vec![];
     for source in sources {
-        drafts.push(archive(store, &known, source, snapshots::draft(series, at, &source.subject))?);
+        drafts.push(archive(store, &known, source, snapshots::draft(label, &source.subject))?);
     }
     drop(known);
     Survey::take(store)?;

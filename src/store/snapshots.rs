@@ -9,13 +9,15 @@
 //! | cluster state | `/cluster.state` | the digests of its images as the description, one per line |
 //! | image | `/cluster.images/PROJECT/NAME` | its digest as the description |
 //!
+//! The tags `epoch=MILLISECONDS` and `state=MILLISECONDS` give the position of the state that wrote a snapshot.
+//!
 //! No project has a dot in its name. Version 0.1 ignores the paths that it doesn't know.
 
 use std::io;
 use std::path::PathBuf;
 
 use mill_drivers::store::StoreError;
-use mill_model::backup::{SavedVolume, Snapshot, Subject};
+use mill_model::backup::{SavedVolume, Snapshot, StatePosition, Subject};
 use mill_model::volume::ReplicaPath;
 use mill_model::{Bytes, Timestamp, Workload};
 use pariter::IteratorExt as _;
@@ -34,6 +36,8 @@ const WITH_TAG: &str = "with=";
 const COMPANION_TAG: &str = "companion";
 const SERVICE_TAG: &str = "service=";
 const SLOT_TAG: &str = "slot=";
+const EPOCH_TAG: &str = "epoch=";
+const STATE_TAG: &str = "state=";
 const STATE_PATH: &str = "/cluster.state";
 const IMAGES_PATH: &str = "/cluster.images/";
 
@@ -86,12 +90,22 @@ pub(crate) fn path_of(subject: &Subject) -> PathBuf {
     }
 }
 
+/// The facts that all snapshots of one request share.
+pub(crate) struct Label {
+    pub(crate) series: String,
+    pub(crate) at: Timestamp,
+    pub(crate) written_by: Option<StatePosition>,
+}
+
 /// Returns a snapshot file without its path and its tree, which the library adds.
-pub(crate) fn draft(series: &str, at: Timestamp, subject: &Subject) -> SnapshotFile {
+pub(crate) fn draft(Label { series, at, written_by }: &Label, subject: &Subject) -> SnapshotFile {
     let time = i64::try_from(at.0).ok().and_then(|at| jiff::Timestamp::from_millisecond(at).ok());
     let time = time.unwrap_or(jiff::Timestamp::MAX).to_zoned(TimeZone::UTC);
-    let mut file = SnapshotFile { hostname: series.to_owned(), time, ..SnapshotFile::default() };
+    let mut file = SnapshotFile { hostname: series.clone(), time, ..SnapshotFile::default() };
     let mut tags = vec![TAG.to_owned()];
+    if let Some(StatePosition { epoch, time }) = written_by {
+        tags.extend([format!("{EPOCH_TAG}{}", epoch.0), format!("{STATE_TAG}{}", time.0)]);
+    }
     match subject {
         Subject::State { images } => {
             file.description = Some(images.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"));
@@ -146,6 +160,9 @@ pub(crate) fn describe(file: &SnapshotFile) -> Option<Snapshot> {
         series: file.hostname.clone(),
         subject,
         at: Timestamp(file.time.timestamp().as_millisecond().try_into().ok()?),
+        written_by: number(EPOCH_TAG)
+            .zip(number(STATE_TAG))
+            .map(|(epoch, time)| StatePosition { epoch: Timestamp(epoch), time: Timestamp(time) }),
         bytes: Bytes(file.summary.as_ref().map_or(0, |summary| summary.total_bytes_processed)),
     })
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use mill_fsm::Command;
 use mill_fsm::backup::SavedBackup;
 use mill_model::cloud::{Change, Server, VolumeListing};
-use mill_model::volume::{Disk, Inspection, NewCopy};
+use mill_model::volume::{Disk, Inspection, NewCopy, SyncNumber};
 use mill_model::{AllocId, Bytes, ContainerName, NodeId, Timestamp, TransferId, VolumeId};
 use thiserror::Error;
 
@@ -114,8 +114,8 @@ pub enum SyncOperation {
     Pass { is_last: bool, transfer: Option<TransferId> },
     /// Sends the stored changes, and closes the volumes' files.
     Flush,
-    /// Waits until all changes are on the other node's disk.
-    Seal,
+    /// Marks the volumes with the sync's number, and waits until all changes are on the other node's disk.
+    Seal(SyncNumber),
     /// Tells the other node that the sync is committed, and waits until it has applied it.
     Apply,
 }
@@ -273,7 +273,7 @@ impl Operation {
                 SyncOperation::Pass { is_last: false, .. } => "sending changes",
                 SyncOperation::Pass { is_last: true, .. } => "reading the last changes",
                 SyncOperation::Flush => "sending the last changes",
-                SyncOperation::Seal | SyncOperation::Apply => "waiting for the standby node's disk",
+                SyncOperation::Seal(_) | SyncOperation::Apply => "waiting for the standby node's disk",
             },
             Self::KeepStandby { .. } => "connected",
             Self::Writers(operation) => match operation {

@@ -73,7 +73,7 @@ impl Procedure for Creation {
                 volume,
                 node: context.node,
                 stamp,
-                is_missing: false,
+                presence: Presence::Present,
                 fingerprint: None,
             })),
             CreationStep::Done => return Ok(Next::Done),
@@ -107,17 +107,21 @@ impl PresenceCheck {
         let fingerprint = match found {
             Inspection::HasFiles(fingerprint) => Some(fingerprint),
             Inspection::Absent if !is_missing => return None,
-            Inspection::Absent | Inspection::Empty(_) => None,
+            Inspection::Absent | Inspection::Empty(_) | Inspection::Outdated => None,
         };
 
-        let presence = if is_missing { Presence::Missing } else { Presence::Present };
+        let presence = match found {
+            Inspection::Outdated => Presence::Outdated,
+            _ if is_missing => Presence::Missing,
+            _ => Presence::Present,
+        };
         let has_changed =
             volume.presence != presence || fingerprint.is_some_and(|it| Some(it) != volume.fingerprint);
         has_changed.then(|| PresenceReport {
             volume: self.id.clone(),
             node: context.node,
             stamp: volume.stamp(),
-            is_missing,
+            presence,
             fingerprint,
         })
     }

@@ -10,6 +10,7 @@ use mill_api::transfers::{
     BEGIN, DELETE_REPLACED, REPLACED, REVERT, RevertRequest, TransferKind, TransferRequest, TransferState,
 };
 use mill_api::{Api, ClientError, volumes};
+use mill_drivers::volumes::StandbyCopies as _;
 use mill_model::NodeName;
 
 use super::test_cluster::TestCluster;
@@ -61,7 +62,7 @@ async fn next_sync(api: &Api, after: Option<&StandbyStatus>) -> StandbyStatus {
     .await
 }
 
-async fn problem(api: &Api, kind: &str) -> String {
+pub(super) async fn problem(api: &Api, kind: &str) -> String {
     until("the problem is reported", async || {
         let all = api.call(PROBLEMS, &(), &()).await.map_err(|error| error.to_string())?.problems;
         all.iter().find(|it| it.kind == kind).map(|it| it.what.clone()).ok_or_else(|| format!("{all:?}"))
@@ -157,6 +158,31 @@ async fn missing_volume_keeps_its_copy_and_fails_over_while_its_node_is_up() {
     assert_eq!(ended(&api, &begun).await.state, TransferState::Done);
     town.settles().await;
     assert_eq!([home, standby].map(|machine| town.machines[machine].tags().len()), [0, 1]);
+    assert_eq!(fs::read_to_string(rows(&town, standby)).unwrap(), "synced");
+}
+
+#[tokio::test(start_paused = true)]
+async fn data_from_before_the_last_sync_overwrites_the_copy_only_after_a_confirmation() {
+    let (mut town, [home, standby, third]) = with_standby(70).await;
+    let api = town.machines[third].api();
+    let state = town.machines[home].cluster();
+    let (stamp, old_sync) = (state.volumes[&id()].stamp(), state.last_sync(&id()).unwrap());
+    fs::write(rows(&town, home), "newer").unwrap();
+    next_sync(&api, Some(&next_sync(&api, Some(&next_sync(&api, None).await)).await)).await;
+
+    town.machines[home].lose_power().await;
+    fs::write(rows(&town, home), "synced").unwrap();
+    town.machines[home].fakes.volumes.mark_sync(&id(), stamp, old_sync).await.unwrap();
+    town.machines[home].revive().await;
+    assert!(problem(&api, "volume_missing").await.contains("whose disk was restored"));
+    super::pass(Duration::from_secs(120)).await;
+    assert!(town.machines[home].tags().is_empty());
+    assert_eq!(fs::read_to_string(rows(&town, standby)).unwrap(), "newer");
+
+    let last = next_sync(&api, None).await;
+    town.machines[home].api().call(CONFIRM, &id(), &()).await.unwrap();
+    town.settles().await;
+    next_sync(&api, Some(&next_sync(&api, Some(&last)).await)).await;
     assert_eq!(fs::read_to_string(rows(&town, standby)).unwrap(), "synced");
 }
 

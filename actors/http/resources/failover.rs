@@ -7,6 +7,8 @@ use mill_api::{ApiError, Code};
 use mill_control::leader::disks::is_away;
 use mill_control::leader::standbys::can_take_over;
 use mill_control::leader::transfers::{VolumeGroup, ids_of, new_transfer};
+use mill_drivers::error_chain;
+use mill_fsm::presence::Presence;
 use mill_fsm::transfer::TransferKind;
 use mill_fsm::{DataCommand, Rejected};
 use mill_model::outage::Reachability;
@@ -79,7 +81,16 @@ async fn confirm(Call { server, caller, cluster, .. }: Call, id: VolumeId) -> An
     }
 
     // Without a leader there is no audit log.
-    warn!(volume = %id, by = caller.name, "an operator has confirmed that a volume hasn't failed over");
+    warn!(volume = %id, by = caller.name, "an operator has confirmed a volume's data on this node");
+    for (member, known, _) in cluster.standby_group(&id) {
+        if let Some(number) = cluster.last_sync(member).filter(|_| known.presence == Presence::Outdated) {
+            let marked = server.backend.drivers().volumes.mark_sync(member, known.stamp(), number).await;
+            marked.map_err(|error| {
+                ApiError::new(Code::Conflict, format!("`{member}` can't be confirmed"))
+                    .because(error_chain(&error))
+            })?;
+        }
+    }
     server.backend.confirmations().confirm(&cluster, &id);
     Ok(volume)
 }

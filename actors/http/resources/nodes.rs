@@ -121,7 +121,10 @@ async fn remove(
 }
 
 async fn member(Call { server, .. }: Call, number: NodeId) -> Answer<Member> {
-    Ok(Member { number, removed: server.cluster().was_removed(number) })
+    let cluster = server.cluster();
+    let is_this_node = cluster.nodes.get(&number).is_some_and(|node| node.facts.name == server.node_name());
+    let running_since = is_this_node.then_some(server.about.since);
+    Ok(Member { number, removed: cluster.was_removed(number), running_since })
 }
 
 /// `zone=a disk-`, as it is typed.

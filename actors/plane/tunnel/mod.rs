@@ -7,6 +7,7 @@
 //! - restarted by: the data plane's root, without limit. The interface stays, with everything that is bound to its
 //!   addresses
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use mill_drivers::mesh::{Change, Mesh, MeshError, Peers, PlaneMesh};
@@ -43,6 +44,8 @@ pub(super) struct TunnelStatus {
 #[derive(Clone)]
 pub(super) struct Args {
     pub mesh: Arc<dyn Mesh>,
+    /// While this file exists, the stored tables are those of another machine, whose traffic the mesh would draw.
+    pub clone_mark: PathBuf,
     pub(crate) tables: watch::Receiver<Arc<Tables>>,
 }
 
@@ -98,7 +101,11 @@ impl Tunnel {
     fn apply(&mut self, ctx: &ActorContext<Self>) {
         self.look = None;
         let (mesh, carry) = (self.args.mesh.clone(), self.args.tables.borrow_and_update().mesh.clone());
+        let clone_mark = self.args.clone_mark.clone();
         let apply = async move {
+            if clone_mark.exists() {
+                return mesh.clear().await;
+            }
             match carry {
                 PlaneMesh::Unknown => Ok(vec![]),
                 PlaneMesh::Nothing => mesh.clear().await,

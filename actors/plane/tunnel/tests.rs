@@ -12,8 +12,13 @@ fn wanted() -> Arc<MeshSpec> {
 async fn carries(mesh: FakeMesh, carry: PlaneMesh) -> (watch::Sender<Arc<Tables>>, ActorTree<Msg>) {
     let (publish, tables) = watch::channel(Arc::new(Tables { mesh: carry, ..Tables::default() }));
     let timings = Arc::new(mill_model::Timings::default());
-    let tree =
-        ActorTree::start::<Tunnel>("tunnel", Args { mesh: Arc::new(mesh), tables }, timings).await.unwrap();
+    let tree = ActorTree::start::<Tunnel>(
+        "tunnel",
+        Args { mesh: Arc::new(mesh), clone_mark: Default::default(), tables },
+        timings,
+    )
+    .await
+    .unwrap();
     tokio::time::sleep(Duration::from_millis(1)).await;
     (publish, tree)
 }

@@ -11,7 +11,7 @@ use mill_drivers::store::{SaveSource, StoreError};
 use mill_drivers::volumes::{MountedVolume, VolumeError};
 use mill_fsm::Cluster;
 use mill_fsm::backup::SavedBackup;
-use mill_model::backup::{SavedVolume, Snapshot, Subject};
+use mill_model::backup::{SavedVolume, Snapshot, StatePosition, Subject};
 use mill_model::volume::ReplicaPath;
 use mill_model::{ContainerName, Timestamp, VolumeId};
 use mill_volume::{BackupOperation, OperationError, Reply};
@@ -35,6 +35,8 @@ pub(super) struct Backup {
     wanted: BTreeSet<VolumeId>,
     /// The snapshots in the store.
     snapshots: Vec<Snapshot>,
+    /// The position of the state with which they were compared.
+    position: Option<StatePosition>,
     slot: Option<Slot>,
     /// In the order of the volumes.
     copies: Vec<LocalCopy>,
@@ -114,8 +116,6 @@ impl Backup {
         node: &MemberContext,
         volumes: BTreeMap<VolumeId, Option<Timestamp>>,
     ) -> Result<Reply, BackupError> {
-        let drivers = &node.outside.drivers;
-        let store = OpenStore::of(&node.cluster(), &drivers.stores, &*drivers.seal)?;
         for (id, stamp) in volumes {
             match storage::open(node, &id, stamp).await {
                 Ok(mounted) => _ = self.mounts.insert(id, mounted),
@@ -124,7 +124,9 @@ impl Backup {
                 Err(source) => return Err(BackupError::Volume { id, source }),
             }
         }
-        self.snapshots = store.list().await?.snapshots;
+        let (store, listed) = OpenStore::for_writing(node).await?;
+        self.snapshots = listed.snapshots;
+        self.position = store.position;
         Ok(Reply::Mounted(self.mounts.keys().cloned().collect()))
     }
 
@@ -154,7 +156,8 @@ impl Backup {
         require_all(node, &self.mounts).await?;
         let drivers = &node.outside.drivers;
         let cluster = node.cluster();
-        let store = OpenStore::of(&cluster, &drivers.stores, &*drivers.seal)?;
+        let mut store = OpenStore::of(&cluster, &drivers.stores, &*drivers.seal)?;
+        store.position = self.position;
         let copies = try_join_all(self.copies.drain(..).map(LocalCopy::finish)).await?;
         let history = History::new(&cluster, &self.snapshots);
         let source_of = |(index, (id, mounted)): (usize, (&VolumeId, &MountedVolume))| SaveSource {

@@ -1,7 +1,5 @@
 //! Executes operations on this node's data of a volume.
 
-use std::path::PathBuf;
-
 use mill_drivers::bind_source::BindSource;
 use mill_drivers::volumes::{MountedVolume, VolumeError};
 use mill_fsm::Cluster;
@@ -11,7 +9,7 @@ use tracing::info;
 
 use super::failed;
 use crate::member::MemberContext;
-use crate::volumes::require_data;
+use crate::volumes::presence::{inspect_data, require_data};
 
 pub(super) async fn execute(
     node: &MemberContext,
@@ -23,8 +21,7 @@ pub(super) async fn execute(
     let changed = match operation {
         StorageOperation::Create { stamp, size } => volumes.mount(id, stamp, size).await.map(drop),
         StorageOperation::Inspect(stamp) => {
-            let directory = node.cluster().volumes.get(id).and_then(|it| it.directory.clone());
-            let found = volumes.inspect(id, stamp, directory.map(PathBuf::from)).await;
+            let found = inspect_data(volumes, &node.cluster(), id, stamp).await;
             return found.map(Reply::Inspected).map_err(failed);
         }
         StorageOperation::FindData(stamp) => {

@@ -9,6 +9,8 @@ use futures::future::try_join_all;
 use mill_drivers::tree::mirror::{ChangeLog, CopyIndex, Original};
 use mill_drivers::volumes::MountedVolume;
 use mill_drivers::{error_chain, off_thread};
+use mill_fsm::level::RESTORED_MACHINES;
+use mill_model::volume::SyncNumber;
 use mill_model::{Bytes, NodeId, Timestamp, TransferId, VolumeId};
 use mill_rpc::v1::standby_request::Kind as Request;
 use mill_rpc::v1::standby_response::Kind as Answer;
@@ -90,10 +92,10 @@ impl Syncs {
             SyncOperation::Flush => {
                 _ = try_join_all(self.volumes.iter_mut().map(SyncedVolume::flush)).await?;
             }
-            SyncOperation::Seal => {
-                let ids: Vec<VolumeId> = self.volumes.iter().map(|volume| volume.id.clone()).collect();
-                for id in &ids {
-                    storage::require(node, id).await.map_err(|error| unreadable(id, &error))?;
+            SyncOperation::Seal(number) => {
+                let volumes: Vec<_> = self.volumes.iter().map(|it| (it.id.clone(), it.stamp)).collect();
+                for (id, stamp) in &volumes {
+                    mark(node, id, *stamp, number).await?;
                 }
                 self.ask_all(Request::Seal).await?;
             }
@@ -122,6 +124,10 @@ impl SyncedVolume {
         let mut volume =
             Self { id, stamp, was_synced, link, index: CopyIndex::default(), open: None, stored: None };
         let (mut original, mounted) = volume.take_files(node).await?;
+        // Otherwise a snapshot from the time of the first sync would pass for one of an earlier version.
+        if !was_synced && let Some(standby) = node.cluster().standby(&volume.id) {
+            mark(node, &volume.id, stamp, SyncNumber { standby: standby.stamp, serial: 0 }).await?;
+        }
         volume.link.send(Request::Open(OpenStandby { volume: volume.id.to_string(), serial })).await?;
         while let Answer::Inventory(part) = volume.link.receive().await? {
             original.learn(&part).map_err(|error| unreadable(&volume.id, &error))?;
@@ -222,6 +228,20 @@ impl Link {
         self.send(request).await?;
         self.receive().await.map(drop)
     }
+}
+
+/// Gives data that is still current the number of a sync. While the cluster can be downgraded, nothing would keep that current.
+async fn mark(
+    node: &MemberContext,
+    id: &VolumeId,
+    stamp: Option<Timestamp>,
+    number: SyncNumber,
+) -> Result<(), OperationError> {
+    storage::require(node, id).await.map_err(|error| unreadable(id, &error))?;
+    if node.cluster().level < RESTORED_MACHINES {
+        return Ok(());
+    }
+    node.outside.drivers.volumes.mark_sync(id, stamp, number).await.map_err(|error| unreadable(id, &error))
 }
 
 fn link_error(status: &Status) -> OperationError {

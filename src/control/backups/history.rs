@@ -11,6 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mill_fsm::Cluster;
+use mill_fsm::epoch::Writer;
 use mill_model::backup::{Snapshot, Subject};
 use mill_model::text::short_id;
 use mill_model::{Digest, ImageId, ProjectName, Timestamp, VolumeId};
@@ -155,7 +156,12 @@ impl<'a> History<'a> {
     }
 
     pub fn is_own(&self, snapshot: &Snapshot) -> bool {
-        self.lineage.first().is_some_and(|own| *own == snapshot.series)
+        self.writer_of(snapshot).is_some_and(|writer| writer != Writer::Clone)
+    }
+
+    /// Returns the newest backup which shows that this cluster is a clone, or was restored to an earlier state.
+    pub fn of_original(&self) -> Option<&'a Snapshot> {
+        self.all.iter().rfind(|snapshot| self.writer_of(snapshot) == Some(Writer::Original))
     }
 
     /// Returns a time for new snapshots of these volumes that sorts after their others, also if a clock was set back.
@@ -193,7 +199,16 @@ impl<'a> History<'a> {
 
     /// Highest for the cluster's own series, and 0 for a foreign one.
     fn kinship(&self, snapshot: &Snapshot) -> usize {
+        if self.writer_of(snapshot) == Some(Writer::Clone) {
+            return 0;
+        }
         self.lineage.iter().rev().position(|series| *series == snapshot.series).map_or(0, |at| at + 1)
+    }
+
+    /// `None` for a snapshot of another series.
+    fn writer_of(&self, snapshot: &Snapshot) -> Option<Writer> {
+        let is_of_series = self.lineage.first().is_some_and(|own| *own == snapshot.series);
+        is_of_series.then(|| snapshot.written_by.map_or(Writer::Own, |it| self.cluster.writer_of(it)))
     }
 }
 

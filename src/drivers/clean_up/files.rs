@@ -25,6 +25,7 @@ const HOME: [&str; 15] = [
     "plane.log.1",
     "keys",
     "member",
+    "cloned",
     "member.new",
     "node.kdl",
     "node.new",

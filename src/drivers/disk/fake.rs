@@ -109,6 +109,12 @@ impl FakeDisk {
         copy
     }
 
+    /// Gives this disk the content of a snapshot. Its process must have ended.
+    pub fn revert_to(&self, snapshot: &Self) {
+        let folders = snapshot.state().folders.clone();
+        self.state().folders = folders;
+    }
+
     /// Returns the number of changes and syncs requested so far.
     pub fn ops(&self) -> u64 {
         self.state().ops

@@ -5,6 +5,7 @@
 
 mod authority;
 mod certificates;
+mod clone_mark;
 mod identity;
 mod signed;
 mod validity;
@@ -39,6 +40,8 @@ const MEMBER: &str = "member";
 /// removed.
 const LEAVING: &str = "leaving";
 const WAS: &str = "was";
+/// Marker file with the address of the machine that this one is a clone of.
+pub const CLONED: &str = "cloned";
 /// The log's directory.
 pub const LOG: &str = "raft";
 
@@ -202,6 +205,7 @@ impl NodeDirectory {
         }
         for name in [
             MEMBER,
+            CLONED,
             IDENTITY,
             NODE_KEY,
             CLUSTER_KEY,

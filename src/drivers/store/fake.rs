@@ -44,14 +44,21 @@ impl Stores for FakeStores {
                 all.sort_by_key(|snapshot| snapshot.at);
                 all
             }
-            StoreTask::Save { series, at, sources } => {
+            StoreTask::Save { series, at, written_by, sources } => {
                 let first = all.len();
                 for SaveSource { directory, subject, .. } in sources {
                     // The directories of forgotten snapshots stay, so no id is used twice.
                     let number = fs::read_dir(store).map_err(StoreError::failed)?.count();
                     let id = format!("{number:08x}").repeat(8);
                     copy(&directory, &store.join(&id)).map_err(StoreError::failed)?;
-                    all.push(Snapshot { id, series: series.clone(), subject, at, bytes: Bytes(0) });
+                    all.push(Snapshot {
+                        id,
+                        series: series.clone(),
+                        subject,
+                        at,
+                        bytes: Bytes(0),
+                        written_by,
+                    });
                 }
                 write(&all).map_err(StoreError::failed)?;
                 all.split_off(first)

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use async_trait::async_trait;
 use mill_model::names::VolumeName;
 use mill_model::volume::Inspection;
+use mill_model::volume::{SyncMark, SyncNumber};
 use mill_model::{AllocId, Bytes, Timestamp, VolumeId};
 use tempfile::TempDir;
 
@@ -154,7 +155,7 @@ struct FakeCopy {
     /// The journals of a standby copy.
     journals: Option<TempDir>,
     was_mounted: bool,
-    was_synced: bool,
+    mark: SyncMark,
     size: Option<Bytes>,
 }
 
@@ -214,7 +215,7 @@ impl FakeVolumes {
             directory: Arc::new(directory),
             journals: None,
             was_mounted: false,
-            was_synced: false,
+            mark: SyncMark::Absent,
             size,
         });
         copy.size = copy.size.and(copy.size.max(size));
@@ -406,9 +407,28 @@ impl StandbyCopies for FakeVolumes {
     ) -> Result<MountedVolume, VolumeError> {
         let mounted = self.open(id, stamp).await?;
         let mut copies = self.copies();
-        let copy = copies.get_mut(&(id.clone(), stamp)).filter(|copy| copy.was_synced || !was_synced);
-        copy.ok_or(VolumeError::Recreated)?.was_synced = true;
+        let copy =
+            copies.get_mut(&(id.clone(), stamp)).filter(|it| it.mark != SyncMark::Absent || !was_synced);
+        let copy = copy.ok_or(VolumeError::Recreated)?;
+        if copy.mark == SyncMark::Absent {
+            copy.mark = SyncMark::Unnumbered;
+        }
         Ok(mounted)
+    }
+
+    async fn sync_mark(&self, id: &VolumeId, stamp: Option<Timestamp>) -> Result<SyncMark, VolumeError> {
+        Ok(self.copies().get(&(id.clone(), stamp)).map(|copy| copy.mark).unwrap_or_default())
+    }
+
+    async fn mark_sync(
+        &self,
+        id: &VolumeId,
+        stamp: Option<Timestamp>,
+        number: SyncNumber,
+    ) -> Result<(), VolumeError> {
+        self.copies().get_mut(&(id.clone(), stamp)).ok_or(VolumeError::NoData)?.mark =
+            SyncMark::Numbered(number);
+        Ok(())
     }
 
     fn temporary_log(&self) -> std::io::Result<ChangeLog> {

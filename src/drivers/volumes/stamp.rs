@@ -7,6 +7,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use mill_model::Timestamp;
+use mill_model::volume::{SyncMark, SyncNumber};
 use tracing::warn;
 
 use super::image::{Image, sync_parent};
@@ -56,13 +57,22 @@ pub(super) fn remove(point: &Path) -> Result<(), VolumeError> {
     files::remove(&file(point)).map_err(system("remove", &file(point)))
 }
 
-/// Records that the present data has been sent to a standby copy. The empty file `VOLUME.synced` lasts as long as the stamp.
-pub(super) fn mark_as_synced(point: &Path) -> Result<(), VolumeError> {
-    files::replace(&sync_mark(point), &[]).map_err(system("write", &sync_mark(point)))
+/// Records that the present data has been sent to a standby copy. The file `VOLUME.synced` lasts as long as the stamp. It holds
+/// the copy's stamp and the sync's serial, or nothing.
+pub(super) fn mark_as_synced(point: &Path, number: Option<SyncNumber>) -> Result<(), VolumeError> {
+    let text = number.map(|it| format!("{} {}\n", it.standby.0, it.serial)).unwrap_or_default();
+    files::replace(&sync_mark(point), &[text.as_bytes()]).map_err(system("write", &sync_mark(point)))
 }
 
-pub(super) fn is_synced(point: &Path) -> Result<bool, VolumeError> {
-    sync_mark(point).try_exists().map_err(system("look at", &sync_mark(point)))
+pub(super) fn read_sync_mark(point: &Path) -> Result<SyncMark, VolumeError> {
+    let text = match std::fs::read_to_string(sync_mark(point)) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(SyncMark::Absent),
+        text => text.map_err(system("read", &sync_mark(point)))?,
+    };
+    let number = text.trim().split_once(' ').and_then(|(standby, serial)| {
+        Some(SyncNumber { standby: Timestamp(standby.parse().ok()?), serial: serial.parse().ok()? })
+    });
+    Ok(number.map_or(SyncMark::Unnumbered, SyncMark::Numbered))
 }
 
 /// Lists the foreign data that was found in a volume's place.

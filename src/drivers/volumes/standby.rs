@@ -17,6 +17,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use async_trait::async_trait;
+use mill_model::volume::{SyncMark, SyncNumber};
 use mill_model::{Timestamp, VolumeId};
 use tokio::sync::OwnedMutexGuard;
 
@@ -52,6 +53,17 @@ pub trait StandbyCopies {
         stamp: Option<Timestamp>,
         was_synced: bool,
     ) -> Result<MountedVolume, VolumeError>;
+
+    /// Reads the mark of the data in the volume's place, which the caller has found to have this stamp.
+    async fn sync_mark(&self, id: &VolumeId, stamp: Option<Timestamp>) -> Result<SyncMark, VolumeError>;
+
+    /// Records a sync beside the data with this stamp, before that sync is committed.
+    async fn mark_sync(
+        &self,
+        id: &VolumeId,
+        stamp: Option<Timestamp>,
+        number: SyncNumber,
+    ) -> Result<(), VolumeError>;
 
     /// Creates a log that has no name, for changes that are about to be sent.
     fn temporary_log(&self) -> io::Result<ChangeLog>;

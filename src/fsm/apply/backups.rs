@@ -12,12 +12,16 @@ use crate::level::{BACKUP_SETS, DATA_ORIGINS};
 use crate::rejected::{DataRefusal, Rejected};
 
 impl Cluster {
-    /// Another store has none of the backups so far, so each is due. New credentials are tried at once.
+    /// Another store has none of the backups so far, so each is due. New credentials are tried at once, and the backups
+    /// of another copy of this cluster stop none any more.
     pub(super) fn set_store(&mut self, store: Option<BackupStore>) -> ApplyResult {
         if let Some(store) = &store {
             self.check_cluster_key(ClusterKeyId::of_sealed(&store.sealed))?;
         }
         self.recovery.awaits_store = false;
+        if self.epoch().is_some() {
+            self.epochs.accepted_until = self.time;
+        }
         if store.is_none() {
             for id in self.recovery.pending.clone() {
                 self.fail_recovery_of(id, "the backup store was removed".to_owned());

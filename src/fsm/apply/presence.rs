@@ -20,8 +20,8 @@ impl Cluster {
             .filter(|it| !is_former || it.is_missing())
             .ok_or(DataRefusal::Overtaken)?;
 
-        let has_returned = volume.is_missing() && !report.is_missing;
-        volume.presence = if report.is_missing { Presence::Missing } else { Presence::Present };
+        let has_returned = volume.is_missing() && report.presence == Presence::Present;
+        volume.presence = report.presence;
         volume.fingerprint = report.fingerprint.or(volume.fingerprint);
 
         // A replica that waits needn't sit out its backoff, and one that runs still has the lost directory.

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use mill_model::spec::{VolumeKind, VolumeMount};
 use mill_model::{Bytes, Ceilings, TaskSpec};
 
-use super::specs::needs_applications;
+use super::specs::{needs_applications, project_level, task_level};
 use super::*;
+use crate::{Command, DeployKind, NewDeploy};
 
 #[test]
 fn size_of_shared_memory_needs_its_level_in_deploys_and_tasks() {

@@ -10,6 +10,7 @@ mod cloud;
 mod command;
 mod data_origin;
 mod deploy;
+mod epoch;
 mod event;
 mod grant;
 pub(crate) mod hash;

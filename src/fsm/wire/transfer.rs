@@ -46,6 +46,9 @@ impl Wire for DataCommand {
                 slot: place.slot,
                 path: place.path.clone(),
             }),
+            Self::BeginEpoch { term, previous_end } => {
+                Kind::BeginEpoch(pb::BeginEpoch { term: term.0, previous_end_ms: previous_end.0 })
+            }
             Self::ReportPresence(report) => Kind::ReportPresence(report.wire()),
             Self::ReportBackup { volume, result } => Kind::ReportBackup(pb::ReportBackup {
                 volume: volume.as_ref().map(ToString::to_string),
@@ -87,6 +90,9 @@ pub(super) fn command(message: pb::DataCommand) -> Result<DataCommand, Malformed
             text(&volume, "volume")?,
             ReplicaPath { service: text(&service, "service name")?, slot, path },
         ),
+        Kind::BeginEpoch(pb::BeginEpoch { term, previous_end_ms }) => {
+            DataCommand::BeginEpoch { term: mill_model::Term(term), previous_end: time(previous_end_ms) }
+        }
         Kind::ReportPresence(message) => DataCommand::ReportPresence(volume::read_presence(&message)?),
         Kind::ReportBackup(message) => DataCommand::ReportBackup {
             volume: message.volume.map(|volume| text(&volume, "volume")).transpose()?,

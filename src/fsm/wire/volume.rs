@@ -35,6 +35,7 @@ pub(super) fn to_message((id, volume): (&VolumeId, &Volume)) -> pb::Volume {
             Presence::New => pb::Presence::New,
             Presence::Present => pb::Presence::Present,
             Presence::Missing => pb::Presence::Missing,
+            Presence::Outdated => pb::Presence::Outdated,
         }
         .into(),
         fingerprint: volume.fingerprint.map(|it| it.0),
@@ -64,6 +65,7 @@ pub(super) fn read(message: &pb::Volume) -> Result<(VolumeId, Volume), Malformed
             pb::Presence::New => Presence::New,
             pb::Presence::Present => Presence::Present,
             pb::Presence::Missing => Presence::Missing,
+            pb::Presence::Outdated => Presence::Outdated,
         },
         fingerprint: message.fingerprint.map(Fingerprint),
     };
@@ -120,7 +122,8 @@ impl Wire for PresenceReport {
             volume: self.volume.to_string(),
             node: self.node.0,
             stamp_ms: self.stamp.map(|stamp| stamp.0),
-            is_missing: self.is_missing,
+            is_missing: self.presence != Presence::Present,
+            is_outdated: self.presence == Presence::Outdated,
             fingerprint: self.fingerprint.map(|it| it.0),
         }
     }
@@ -131,7 +134,11 @@ pub(super) fn read_presence(message: &pb::PresenceReport) -> Result<PresenceRepo
         volume: text(&message.volume, "volume")?,
         node: NodeId(message.node),
         stamp: message.stamp_ms.map(time),
-        is_missing: message.is_missing,
+        presence: match (message.is_outdated, message.is_missing) {
+            (true, _) => Presence::Outdated,
+            (false, true) => Presence::Missing,
+            (false, false) => Presence::Present,
+        },
         fingerprint: message.fingerprint.map(Fingerprint),
     })
 }

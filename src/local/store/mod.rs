@@ -82,6 +82,9 @@ pub enum StoreTask {
     Save {
         series: String,
         at: Timestamp,
+        /// A daemon that an upgrade hasn't restarted yet sends none.
+        #[serde(default)]
+        written_by: Option<mill_model::backup::StatePosition>,
         sources: Vec<SaveSource>,
     },
     Forget {

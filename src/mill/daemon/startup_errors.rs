@@ -254,6 +254,9 @@ fn state(tree: &ActorInfo) -> Option<Result<(), String>> {
 pub(super) fn explain(reason: String, config: &NodeConfig, was_member: bool) -> CliError {
     let data = &config.data_dir;
     let error = failed("the daemon can't continue").because(reason);
+    if data.join(mill_drivers::node_directory::CLONED).exists() {
+        return error;
+    }
     if let Some(remedy) = log_trouble(data, was_member) {
         return error.because(format!("the Raft log is in {}", data.join("raft").display())).hint(remedy);
     }

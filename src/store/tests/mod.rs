@@ -17,6 +17,7 @@ use bytes::Bytes;
 use mill_drivers::store::{Damage, S3Login, SaveSource, StoreAccess, StoreAnswer, StoreRequest, StoreTask};
 use mill_drivers::tree::mirror::{Mirror, Original};
 use mill_drivers::tree::{Entry, Walk};
+use mill_model::backup::StatePosition;
 use mill_model::backup::{SavedVolume, Snapshot, Subject};
 use mill_model::volume::ReplicaPath;
 use mill_model::{SplitMix64, Timestamp, Workload};
@@ -134,7 +135,7 @@ impl Scene {
 
     fn save_all(&self, sources: Vec<SaveSource>) -> Result<StoreAnswer, StoreError> {
         let at = Timestamp(self.clock.fetch_add(1000, Ordering::Relaxed) + 1000);
-        self.run(StoreTask::Save { series: "own".to_owned(), at, sources })
+        self.run(StoreTask::Save { series: "own".to_owned(), at, written_by: None, sources })
     }
 
     fn save(&self, parent: Option<&Snapshot>) -> Snapshot {
@@ -254,7 +255,12 @@ fn subjects_are_stored_as_paths_tags_and_descriptions() {
     ];
     let mut text = String::new();
     for subject in subjects {
-        let file = snapshots::draft("own", Timestamp(1), &subject);
+        let position = StatePosition { epoch: Timestamp(5), time: Timestamp(6) };
+        let written_by = matches!(subject, Subject::State { .. }).then_some(position);
+        let file = snapshots::draft(
+            &snapshots::Label { series: "own".to_owned(), at: Timestamp(1), written_by },
+            &subject,
+        );
         let fields = serde_json::json!([snapshots::path_of(&subject), file.tags, file.description]);
         text += &format!("{fields}\n");
         scene.save_all(vec![SaveSource { subject: subject.clone(), ..scene.source(None) }]).unwrap();

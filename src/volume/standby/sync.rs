@@ -8,6 +8,7 @@ use std::time::Duration;
 use mill_fsm::standby::StandbyStep;
 use mill_fsm::transfer::{Transfer, TransferState, TransferStep};
 use mill_fsm::{Cluster, DataCommand};
+use mill_model::volume::SyncNumber;
 use mill_model::{Bytes, NodeId, Timestamp, TransferId, VolumeId};
 
 use crate::context::Context;
@@ -260,7 +261,7 @@ impl Procedure for Syncer {
             Step::Copy(_) => self.pass(false),
             Step::LastPass(pass) => return Ok(pass.next(context, self.pass(true))),
             Step::Flush(_) => Operation::Sync(SyncOperation::Flush),
-            Step::Seal => Operation::Sync(SyncOperation::Seal),
+            Step::Seal => Operation::Sync(SyncOperation::Seal(SyncNumber { standby: basis.stamp, serial })),
             Step::Commit => Operation::write(basis.command(StandbyStep::Commit {
                 stamp: basis.stamp,
                 serial,

@@ -21,7 +21,7 @@ impl World {
         self.tally.reverts += 1;
         self.die(Crash::Torn)?;
         self.mend_log();
-        self.here.disk = snapshot;
+        self.here.disk.revert_to(&snapshot);
         Ok(())
     }
 

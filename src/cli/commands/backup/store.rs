@@ -295,6 +295,7 @@ mod tests {
             series: series.to_owned(),
             subject: Subject::State { images: [].into() },
             at: Timestamp(second * 1000),
+            written_by: None,
             bytes: Bytes(0),
         };
         for (states, is_chosen) in [

@@ -50,7 +50,10 @@ pub(super) async fn run(
 }
 
 pub(super) async fn confirm(ui: &mut Ui<'_>, api: &Api, id: &VolumeId, yes: bool) -> Result<(), CliError> {
-    ui.confirm(&format!("If {id} has failed over, its data here is outdated. Start its services?"), yes)?;
+    let question = format!(
+        "If {id} has failed over, or this node was restored from a snapshot, its data here is outdated, and may replace a newer standby copy. Start its services?"
+    );
+    ui.confirm(&question, yes)?;
     let volume = api.call(CONFIRM, id, &()).await?;
     ui.line(&volume, |volume, _| format!("the services of {id} may start on {}", volume.node))
 }

@@ -42,6 +42,8 @@ enum VolumeCommand {
     ///
     /// Run it on the volume's node, and only if the volume wasn't failed over or restored elsewhere. Otherwise its services
     /// serve outdated data, and their writes are lost when the node reconnects.
+    ///
+    /// It also keeps data that is older than its standby copy, after a disk was restored from a snapshot. The next sync then replaces that copy.
     Confirm(PromptArgs),
     Release(release::ReleaseArgs),
     Import(import::ImportArgs),

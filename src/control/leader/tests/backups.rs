@@ -58,7 +58,14 @@ fn with_policies(backups: Vec<BackupPolicy>) -> World {
 }
 
 fn snapshot(series: &str, at: u64, name: &str, subject: Subject) -> Snapshot {
-    Snapshot { id: format!("{name}{at}"), series: series.to_owned(), subject, at: hour(at), bytes: Bytes(0) }
+    Snapshot {
+        id: format!("{name}{at}"),
+        series: series.to_owned(),
+        subject,
+        at: hour(at),
+        bytes: Bytes(0),
+        written_by: None,
+    }
 }
 
 /// A backup of the volume that has this name now.

@@ -40,8 +40,13 @@ impl ReplacedCopies for FakeVolumes {
 
     async fn stage_replaced(&self, source: &ReplacedCopy, copy: NewCopy) -> Result<(), VolumeError> {
         let directory = self.replaced_copies().get(source).cloned().ok_or(VolumeError::NoData)?;
-        let staged =
-            FakeCopy { directory, journals: None, was_mounted: false, was_synced: false, size: source.size };
+        let staged = FakeCopy {
+            directory,
+            journals: None,
+            was_mounted: false,
+            mark: super::SyncMark::Absent,
+            size: source.size,
+        };
         self.copies().insert((source.volume.clone(), Some(copy.stamp)), staged);
         Ok(())
     }

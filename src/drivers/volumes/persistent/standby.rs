@@ -5,6 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use async_trait::async_trait;
+use mill_model::volume::{SyncMark, SyncNumber};
 use mill_model::{Timestamp, VolumeId};
 
 use super::{LocalVolumes, has};
@@ -64,12 +65,31 @@ impl StandbyCopies for LocalVolumes {
         was_synced: bool,
     ) -> Result<MountedVolume, VolumeError> {
         let mounted = self.open(id, stamp).await?;
-        let mark = move |point: &Path| match stamp::is_synced(point)? {
-            true => Ok(()),
-            false if was_synced => Err(VolumeError::Recreated),
-            false => stamp::mark_as_synced(point),
+        let mark = move |point: &Path| match stamp::read_sync_mark(point)? {
+            SyncMark::Absent if was_synced => Err(VolumeError::Recreated),
+            SyncMark::Absent => stamp::mark_as_synced(point, None),
+            SyncMark::Unnumbered | SyncMark::Numbered(_) => Ok(()),
         };
         self.volume(id).off_thread(mark).await.map(|()| mounted)
+    }
+
+    async fn sync_mark(&self, id: &VolumeId, _: Option<Timestamp>) -> Result<SyncMark, VolumeError> {
+        self.volume(id).off_thread(stamp::read_sync_mark).await
+    }
+
+    async fn mark_sync(
+        &self,
+        id: &VolumeId,
+        stamp: Option<Timestamp>,
+        number: SyncNumber,
+    ) -> Result<(), VolumeError> {
+        let mark = move |point: &Path| {
+            if !stamp::matches(point, stamp)? {
+                return Err(VolumeError::NoData);
+            }
+            stamp::mark_as_synced(point, Some(number))
+        };
+        self.volume(id).off_thread(mark).await
     }
 
     fn temporary_log(&self) -> io::Result<ChangeLog> {

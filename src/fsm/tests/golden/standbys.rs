@@ -6,7 +6,7 @@ use mill_model::TransferId;
 use mill_model::volume::Fingerprint;
 
 use super::*;
-use crate::presence::PresenceReport;
+use crate::presence::{Presence, PresenceReport};
 use crate::standby::StandbyStep;
 
 pub(super) fn fails_over(author: &mut Author) {
@@ -20,25 +20,28 @@ pub(super) fn fails_over(author: &mut Author) {
     for step in [TransferStep::Copied(Bytes(1)), TransferStep::Pause, complete.clone()] {
         author.writes(4, DataCommand::AdvanceTransfer(import, step).into());
     }
+    author
+        .writes(4, DataCommand::BeginEpoch { term: mill_model::Term(7), previous_end: Timestamp(3) }.into());
     sync(author, &id, second);
-    report(author, &id, true);
+    report(author, &id, Presence::Outdated);
+    report(author, &id, Presence::Missing);
     let failover = begin(author, &id, second, TransferKind::Failover { from: NodeId(1) });
     author.writes(4, DataCommand::AdvanceTransfer(failover, complete).into());
     assert_eq!(author.cluster.volumes[&id].node, second);
-    report(author, &id, false);
+    report(author, &id, Presence::Present);
     sync(author, &id, NodeId(1));
     author.writes(4, DataCommand::Standby(vec![id.clone()], StandbyStep::Remove).into());
     sync(author, &id, NodeId(1));
 }
 
-fn report(author: &mut Author, id: &VolumeId, is_missing: bool) {
+fn report(author: &mut Author, id: &VolumeId, presence: Presence) {
     let volume = &author.cluster.volumes[id];
     let report = PresenceReport {
         volume: id.clone(),
         node: volume.node,
         stamp: volume.stamp(),
-        is_missing,
-        fingerprint: (!is_missing).then_some(Fingerprint(77)),
+        presence,
+        fingerprint: (presence == Presence::Present).then_some(Fingerprint(77)),
     };
     author.writes(4, DataCommand::ReportPresence(report).into());
 }

@@ -53,7 +53,7 @@ impl World {
                 return Ok(read.err().unwrap_or(Progress::reply(Reply::Copied(Bytes(1)))));
             }
             SyncOperation::Flush => numbers.iter().try_for_each(|it| self.flush(*it)),
-            SyncOperation::Seal => numbers.iter().try_for_each(|it| self.seal(*it)),
+            SyncOperation::Seal(_) => numbers.iter().try_for_each(|it| self.seal(*it)),
             SyncOperation::Apply if self.slows_sync(running)? => Err(Progress::Later(20_000)),
             SyncOperation::Apply => self.apply_sync(&numbers),
         };
