@@ -1,4 +1,4 @@
-//! Reads the blobs of pushed images from this node or from another, and serves this node's to the others.
+//! Reads the blobs of images from this node or from another, and serves this node's to the others.
 
 use std::fmt;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use mill_drivers::error_chain;
-use mill_drivers::images::{Blob, BlobStore, ClusterImages, PullError, read_document};
+use mill_drivers::images::{Blob, BlobStore, ClusterImages, PullError, RegistryCopies, read_document};
 use mill_model::{Digest, ImageId, ImageRef, NodeId, ProjectName, Timings};
 use mill_rpc::v1::blobs_client::BlobsClient;
 use mill_rpc::v1::{self, ReadBlobRequest, ReadBlobResponse};
@@ -24,6 +24,7 @@ use crate::rpc::Peers;
 #[derive(Clone)]
 pub struct ImageCopies {
     pub store: BlobStore,
+    pub of_registries: RegistryCopies,
     node: NodeId,
     peers: Peers,
     published: PublishedState,
@@ -36,6 +37,7 @@ impl ImageCopies {
         let store = BlobStore::in_directory(home.path());
         Self {
             store,
+            of_registries: RegistryCopies::in_directory(home.path()),
             node: identity.node,
             peers: peers.clone(),
             published: published.clone(),
@@ -75,19 +77,20 @@ impl ImageCopies {
 
     /// The error says why no node has given them.
     async fn read_anywhere(&self, image: &ImageRef, blob: &Digest, offset: u64) -> Result<Bytes, String> {
-        let project = image.pushed_repository().ok_or("it is an image of a registry")?.project;
-        let mut trouble = match self.store.read(&project, blob, offset).await {
+        let here = match image.pushed_repository() {
+            Some(repository) => self.store.read(&repository.project, blob, offset).await,
+            None => self.of_registries.blobs.read(image, blob, offset).await,
+        };
+        let mut trouble = match here {
             Ok(Some(part)) => return Ok(part),
             Ok(None) => "its copies are incomplete".to_owned(),
             Err(error) => error_chain(&error),
         };
         let (cluster, down) =
             (Arc::clone(&self.published.cluster.borrow()), self.published.down_nodes(&self.timings));
-        let holders = cluster
-            .pushed_image(image)
-            .map(|(_, pushed)| cluster.live_holders(pushed, &down).collect::<Vec<_>>());
-        for holder in holders.into_iter().flatten().filter(|holder| *holder != self.node) {
-            match self.read_at(holder, &project, blob, offset).await {
+        let holders = &cluster.holders_of(image) - &down;
+        for holder in holders.into_iter().filter(|holder| *holder != self.node) {
+            match self.read_at(holder, image, blob, offset).await {
                 Ok(part) => return Ok(part),
                 Err(reason) => {
                     let name = cluster.nodes.get(&holder).map(|node| node.facts.name.to_string());
@@ -95,18 +98,23 @@ impl ImageCopies {
                 }
             }
         }
-        Err(why_unavailable(&cluster, &down, image).unwrap_or(trouble))
+        let reason = image.pushed_repository().and_then(|_| why_unavailable(&cluster, &down, image));
+        Err(reason.unwrap_or(trouble))
     }
 
     async fn read_at(
         &self,
         node: NodeId,
-        project: &ProjectName,
+        image: &ImageRef,
         blob: &Digest,
         offset: u64,
     ) -> Result<Bytes, String> {
         let mut client = BlobsClient::new(self.peers.to(node).map_err(|error| error.to_string())?);
-        let request = ReadBlobRequest { project: project.to_string(), digest: blob.to_string(), offset };
+        let mut request = ReadBlobRequest { digest: blob.to_string(), offset, ..ReadBlobRequest::default() };
+        match image.pushed_repository() {
+            Some(repository) => request.project = repository.project.to_string(),
+            None => request.image = image.to_string(),
+        }
         let answer = timeout(self.timings.pull_stalled_after, client.read_blob(request))
             .await
             .map_err(|_| "it doesn't answer")?;
@@ -115,6 +123,11 @@ impl ImageCopies {
 }
 
 impl ClusterImages for ImageCopies {
+    fn has_copy(&self, image: &ImageRef) -> bool {
+        let holders = self.published.cluster.borrow().holders_of(image);
+        !holders.is_subset(&self.published.down_nodes(&self.timings))
+    }
+
     fn read<'a>(
         &'a self,
         image: &'a ImageRef,
@@ -138,17 +151,15 @@ impl v1::blobs_server::Blobs for ImageCopies {
         &self,
         request: Request<ReadBlobRequest>,
     ) -> Result<Response<ReadBlobResponse>, Status> {
-        let ReadBlobRequest { project, digest, offset } = request.into_inner();
-        let (project, digest) = project
-            .parse()
-            .ok()
-            .zip(digest.parse().ok())
-            .ok_or_else(|| Status::invalid_argument("invalid blob name"))?;
-        let part = self
-            .store
-            .read(&project, &digest, offset)
-            .await
-            .map_err(|error| Status::internal(error_chain(&error)))?;
+        let ReadBlobRequest { project, digest, offset, image } = request.into_inner();
+        let invalid = || Status::invalid_argument("invalid blob name");
+        let digest: Digest = digest.parse().map_err(|_| invalid())?;
+        let part = match (project.parse::<ProjectName>(), image.parse::<ImageRef>()) {
+            (Ok(project), _) => self.store.read(&project, &digest, offset).await,
+            (_, Ok(image)) => self.of_registries.blobs.read(&image, &digest, offset).await,
+            _ => return Err(invalid()),
+        };
+        let part = part.map_err(|error| Status::internal(error_chain(&error)))?;
         Ok(Response::new(ReadBlobResponse {
             part: part.ok_or_else(|| Status::not_found(format!("it lacks {digest}")))?,
         }))

@@ -147,8 +147,13 @@ pub async fn get(images: &Address<Msg>, image: &ImageRef, timings: &Timings) -> 
     }
 }
 
+/// Returns the bytes of a disk that spare images leave free.
+pub(crate) fn disk_reserve(disk: &Disk) -> u64 {
+    IMAGES_LEAVE_FREE_BYTES.min(disk.size.0 / 10)
+}
+
 fn is_tight(disk: &Disk) -> bool {
-    disk.free.0 < IMAGES_LEAVE_FREE_BYTES.min(disk.size.0 / 10)
+    disk.free.0 < disk_reserve(disk)
 }
 
 /// The name of the child that pulls an image. Paths of actors are cut at slashes.

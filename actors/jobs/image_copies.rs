@@ -4,8 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use mill_control::backups::History;
+use mill_drivers::host;
 use mill_drivers::images::{BlobFile, BlobStore, BuildCaches};
 use mill_fsm::image::PushedImage;
 use mill_fsm::{Cluster, Command};
@@ -15,10 +17,13 @@ use tracing::{info, warn};
 
 use crate::backups::images;
 use crate::backups::store::{OpenStore, location};
-use crate::images::ImageCopies;
+use crate::images::{ImageCopies, disk_reserve};
 use crate::kit::{Crash, Job, JobError, JobResult};
 use crate::member::{JobContext, MemberContext};
 use crate::raft::LogClient;
+
+/// Room that a release needs, in sizes of its image: for the delta, its unpacked base, the rebuilt layer, and that unpacked.
+const RELEASE_ROOM_FACTOR: u64 = 4;
 
 pub(super) struct CopyJob {
     node: Arc<MemberContext>,
@@ -135,14 +140,24 @@ impl CopyJob {
             self.report(id, image).await?;
         }
         self.restore(&cluster, &lost).await;
-        let cluster = self.node.cluster();
-        let mut used = BTreeSet::new();
-        for (id, image) in &cluster.images {
-            let blobs = self.report(id, image).await?;
-            used.extend(blobs.iter().flat_map(|blob| BlobStore::files_of(&id.repository.project, blob)));
+        self.sweep().await?;
+        while self.is_disk_tight()
+            && let Some(id) = self.node.cluster().dispensable_image(here).cloned()
+        {
+            info!(image = %id, "the disk is nearly full; deleting an old version of an image");
+            self.log.write(Command::DeleteImage(id)).await?;
+            self.sweep().await?;
         }
-        self.sweep(used).await?;
         self.remove_build_caches().await
+    }
+
+    /// Returns true if the disk lacks room for the next release of the image that was pushed last.
+    fn is_disk_tight(&self) -> bool {
+        let cluster = self.node.cluster();
+        let newest = cluster.images.values().max_by_key(|image| image.pushed_at);
+        let needed = newest.map_or(0, |image| image.bytes.0.saturating_mul(RELEASE_ROOM_FACTOR));
+        host::disk(self.node.home.path())
+            .is_some_and(|disk| disk.free.0 < disk_reserve(&disk).saturating_add(needed))
     }
 
     /// A purge removes a project's images, and its cache follows them.
@@ -167,12 +182,19 @@ impl CopyJob {
         Ok(blobs)
     }
 
-    /// Removes the files that have been unused and untouched for long enough.
-    async fn sweep(&mut self, used: BTreeSet<PathBuf>) -> Result<(), Crash> {
+    /// Reports this node's copies, and removes the files that have been unused and untouched for long enough.
+    async fn sweep(&mut self) -> Result<(), Crash> {
+        let mut used = BTreeSet::new();
+        for (id, image) in &self.node.cluster().images {
+            let blobs = self.report(id, image).await?;
+            used.extend(blobs.iter().flat_map(|blob| BlobStore::files_of(&id.repository.project, blob)));
+        }
+
         let (mut removals, timings) = (BTreeMap::new(), &self.node.timings);
+        let grace = if self.is_disk_tight() { Duration::ZERO } else { timings.collect_every };
         for file in self.copies.store.files().await?.into_iter().filter(|file| !used.contains(&file.name)) {
             // The blobs of an unfinished push wait for the next one.
-            let wait = if self.used.contains(&file.name) { timings.collect_every } else { timings.pull_kept };
+            let wait = if self.used.contains(&file.name) { grace } else { timings.pull_kept };
             match self.removals.get(&file).copied().unwrap_or_else(|| Instant::now() + wait) {
                 due if due <= Instant::now() => self.copies.store.remove(&file).await?,
                 due => _ = removals.insert(file, due),

@@ -113,6 +113,8 @@ pub struct Cluster {
     pub adoptions: OrdMap<ProjectName, Adoption>,
     /// Images that were pushed to the cluster.
     pub images: OrdMap<ImageId, PushedImage>,
+    /// The nodes that have a copy of each deployed image of a registry. The images have no tags.
+    pub registry_copies: OrdMap<ImageRef, OrdSet<NodeId>>,
     /// Certificates of the hosts that routes name.
     pub certificates: Arc<Certificates>,
     pub settings: ClusterSettings,
@@ -202,6 +204,7 @@ impl Default for Cluster {
             pulls: Vector::new(),
             adoptions: OrdMap::new(),
             images: OrdMap::new(),
+            registry_copies: OrdMap::new(),
             certificates: Arc::default(),
             settings: ClusterSettings::default(),
             rebalance: None,

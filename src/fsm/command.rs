@@ -229,6 +229,12 @@ pub enum Command {
         node: NodeId,
         is_held: bool,
     },
+    /// As [`Self::HoldImage`], for an image of a registry.
+    HoldRegistryImage {
+        image: ImageRef,
+        node: NodeId,
+        is_held: bool,
+    },
     /// Forgets an image that nothing uses. Its nodes remove the bytes.
     DeleteImage(ImageId),
     /// Has certificates issued by another ACME server. The key is that of its external account.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use mill_model::limits::IMAGE_COPIES;
+use mill_model::limits::{IMAGE_COPIES, VERSIONS_WITH_IMAGES_MIN};
 use mill_model::{Bytes, Digest, ImageId, ImageRef, NodeId, Timestamp, Workload};
 use sha2::{Digest as _, Sha256};
 
@@ -65,6 +65,19 @@ impl Cluster {
         staying.map(|node| node.facts.id).filter(|node| !down.contains(node)).collect()
     }
 
+    /// Returns the oldest pushed image on a node that nothing uses, and that the next rollback doesn't need.
+    pub fn dispensable_image(&self, node: NodeId) -> Option<&ImageId> {
+        let recent =
+            self.projects.values().flat_map(|project| project.recent_images(VERSIONS_WITH_IMAGES_MIN));
+        let needed: BTreeSet<Digest> =
+            recent.cloned().chain(self.image_uses().map(|(id, _)| id.digest)).collect();
+        // A tag may be deployed by its name later.
+        let old = self.images.iter().filter(|(id, image)| {
+            image.holders.contains(&node) && image.tags.is_empty() && !needed.contains(&id.digest)
+        });
+        old.min_by_key(|(_, image)| image.pushed_at).map(|(id, _)| id)
+    }
+
     /// Each use of a pushed image by a project, an open deploy, or a task that hasn't ended.
     pub fn image_uses(&self) -> impl Iterator<Item = (ImageId, Workload)> {
         let deployed = self.projects.values().flat_map(|project| {
@@ -97,17 +110,19 @@ impl Cluster {
 
 impl PushedImage {
     /// Returns how many other nodes are asked to copy it before `node` is. `None` if it needs no copy there.
-    ///
-    /// All nodes agree on the order without asking each other. It depends on the image's name alone, so the versions of an
-    /// image meet on the same nodes and share their layers there.
     pub fn turn_to_copy(&self, id: &ImageId, node: NodeId, keepers: &BTreeSet<NodeId>) -> Option<usize> {
         let lacking = IMAGE_COPIES.checked_sub(keepers.intersection(&self.holders).count() + 1)?;
-        let mut others: Vec<NodeId> = keepers.difference(&self.holders).copied().collect();
-        others.sort_by_cached_key(|other| {
-            <[u8; 32]>::from(Sha256::digest(format!("{} {other}", id.repository)))
-        });
+        let others = in_copy_order(&id.repository.to_string(), keepers.difference(&self.holders).copied());
         Some(others.iter().position(|other| *other == node)?.saturating_sub(lacking))
     }
+}
+
+/// Sorts the candidates for a copy. All nodes agree on the order without asking each other. It depends on the image's name alone,
+/// so the versions of an image meet on the same nodes and share their layers there.
+pub(crate) fn in_copy_order(name: &str, nodes: impl Iterator<Item = NodeId>) -> Vec<NodeId> {
+    let ranked: BTreeSet<([u8; 32], NodeId)> =
+        nodes.map(|node| (Sha256::digest(format!("{name} {node}")).into(), node)).collect();
+    ranked.into_iter().map(|(_, node)| node).collect()
 }
 
 #[cfg(test)]

@@ -38,6 +38,7 @@ pub mod purge;
 pub mod quota;
 pub mod rebalance;
 pub mod recovery;
+pub mod registry_copy;
 pub mod rejected;
 pub mod renewal;
 mod route;

@@ -210,11 +210,12 @@ async fn a_registry_that_can_not_be_asked_does_not_hold_up_what_runs_already() {
     let error = refused(api.deploy(&file(&SHOP.replace("web:1", "web:2"))).await);
     assert_eq!((error.code, error.complaints.len()), (Code::NoImage, 1));
     assert!(error.complaints[0].reason.contains("no answer within 200ms"), "{error:?}");
-    // One that says no is believed.
+    // A tag that was withdrawn keeps its digest too.
     room.fake.images.slow_down(Duration::ZERO);
     let image = Box::new("r.test/db:1".parse().unwrap());
     room.fake.images.fail_next(PullError::NoSuchImage { image });
-    assert_eq!(refused(api.deploy(&file(SHOP)).await).complaints.len(), 1);
+    let warnings = api.deploy(&file(SHOP)).await.unwrap().warnings;
+    assert!(warnings[0].hint.as_ref().unwrap().starts_with("choose another tag"), "{warnings:?}");
 }
 
 #[tokio::test]

@@ -13,11 +13,12 @@ use crate::mounts;
 
 /// Files of a node in its data directory, kept until it leaves its cluster. They are removed in this order: the
 /// node's identity comes last, and after it the lock.
-const HOME: [&str; 15] = [
+const HOME: [&str; 17] = [
     "allocs",
     "logs",
     "scratch",
     "images",
+    crate::images::RegistryCopies::DIRECTORY,
     crate::store::DIRECTORY,
     "raft",
     "plane",

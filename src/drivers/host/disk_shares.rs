@@ -39,7 +39,9 @@ fn measure(data: &Path, snapshots: Option<&Path>) -> Option<DiskShares> {
         volumes: bytes(&data.join(volumes::DIRECTORY)),
         logs: bytes(&data.join("logs")) + bytes(&data.join("allocs")),
         scratch: bytes(&data.join("scratch")),
-        pushed_images: bytes(&data.join("images")) + bytes(BuildCaches::in_directory(data).directory()),
+        pushed_images: bytes(&data.join("images"))
+            + bytes(&data.join(crate::images::RegistryCopies::DIRECTORY))
+            + bytes(BuildCaches::in_directory(data).directory()),
         snapshots: snapshots.map_or(0, bytes),
     })
 }

@@ -27,6 +27,17 @@ pub struct BlobStore {
     pub(super) root: PathBuf,
 }
 
+/// A project or a repository, which has its own directory of blobs.
+pub trait BlobOwner: Sync {
+    fn directory_name(&self) -> String;
+}
+
+impl BlobOwner for ProjectName {
+    fn directory_name(&self) -> String {
+        self.to_string()
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Blob {
     pub digest: Digest,
@@ -88,8 +99,8 @@ impl BlobStore {
         Self { root: data.join("images") }
     }
 
-    pub fn directory_of(&self, project: &ProjectName) -> PathBuf {
-        self.root.join(project.as_str())
+    pub fn directory_of(&self, owner: &dyn BlobOwner) -> PathBuf {
+        self.root.join(owner.directory_name())
     }
 
     /// Returns true if no blob was ever stored.
@@ -104,10 +115,10 @@ impl BlobStore {
     /// The disk has no room for them, or fails.
     pub async fn missing(
         &self,
-        project: &ProjectName,
+        owner: &dyn BlobOwner,
         blobs: Vec<Blob>,
     ) -> Result<Vec<(Blob, u64)>, BlobError> {
-        self.within(project, move |directory| {
+        self.within(owner, move |directory| {
             let mut missing: Vec<(Blob, u64)> = vec![];
             for blob in blobs {
                 let path = directory.join(blob.digest.hex());
@@ -134,7 +145,7 @@ impl BlobStore {
         donors: &[&ProjectName],
         blobs: &[Blob],
     ) -> Result<(), BlobError> {
-        let donors: Vec<PathBuf> = donors.iter().map(|donor| self.directory_of(donor)).collect();
+        let donors: Vec<PathBuf> = donors.iter().map(|donor| self.directory_of(*donor)).collect();
         let names: Vec<String> = blobs.iter().map(|blob| blob.digest.hex().to_owned()).collect();
         self.within(project, move |directory| {
             for name in names.iter().filter(|name| !directory.join(name).exists()) {
@@ -159,13 +170,13 @@ impl BlobStore {
     /// The disk has no room for them, or fails.
     pub async fn append(
         &self,
-        project: &ProjectName,
+        owner: &dyn BlobOwner,
         digest: &Digest,
         offset: u64,
         bytes: Bytes,
     ) -> Result<u64, BlobError> {
         let name = digest.hex().to_owned();
-        self.within(project, move |directory| {
+        self.within(owner, move |directory| {
             check_room(directory, bytes.len() as u64)?;
             let path = directory.join(name);
             let append = || {
@@ -190,8 +201,8 @@ impl BlobStore {
     ///
     /// # Errors
     /// As [`Self::append`].
-    pub async fn put(&self, project: &ProjectName, bytes: Bytes) -> Result<Digest, BlobError> {
-        self.within(project, move |directory| {
+    pub async fn put(&self, owner: &dyn BlobOwner, bytes: Bytes) -> Result<Digest, BlobError> {
+        self.within(owner, move |directory| {
             let put = || {
                 files::create_private_directory(directory)?;
                 let digest = Blob::of(&*bytes)?.digest;
@@ -212,12 +223,12 @@ impl BlobStore {
     /// The disk fails.
     pub async fn read(
         &self,
-        project: &ProjectName,
+        owner: &dyn BlobOwner,
         digest: &Digest,
         offset: u64,
     ) -> Result<Option<Bytes>, BlobError> {
         let name = digest.hex().to_owned();
-        self.within(project, move |directory| read(&directory.join(name), offset, BLOB_PART_BYTES_MAX as u64))
+        self.within(owner, move |directory| read(&directory.join(name), offset, BLOB_PART_BYTES_MAX as u64))
             .await
     }
 
@@ -277,10 +288,10 @@ impl BlobStore {
 
     pub(super) async fn within<T: Send + 'static>(
         &self,
-        project: &ProjectName,
+        owner: &dyn BlobOwner,
         work: impl FnOnce(&Path) -> Result<T, BlobError> + Send + 'static,
     ) -> Result<T, BlobError> {
-        let directory = self.directory_of(project);
+        let directory = self.directory_of(owner);
         files::off_thread(move || work(&directory)).await.map_err(failed(&self.root))?
     }
 }
@@ -331,7 +342,7 @@ fn touched_at(path: &Path) -> io::Result<Option<SystemTime>> {
     unless_missing(fs::metadata(path).and_then(|file| file.modified()))
 }
 
-fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+pub(super) fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         other => other.map(Some),
@@ -376,7 +387,7 @@ mod tests {
         assert!(here().await.is_empty());
         assert_eq!(append(6, "more").await.unwrap(), 6);
         assert_eq!(store.read(&shop, &blob.digest, 2).await.unwrap().unwrap(), "cdef");
-        assert_eq!(store.read(&"blog".parse().unwrap(), &blob.digest, 0).await.unwrap(), None);
+        assert_eq!(store.read(&"blog".parse::<ProjectName>().unwrap(), &blob.digest, 0).await.unwrap(), None);
     }
 
     #[tokio::test]

@@ -30,6 +30,9 @@ pub enum PullError {
         "`{image}` isn't available from any node: {reason}; `mill up --build` or `mill image push` sends it again"
     )]
     NoCopy { image: Box<ImageRef>, reason: String },
+    /// This node can't keep a copy for the others.
+    #[error("a copy of the image can't be stored")]
+    Copy(#[source] Arc<super::BlobError>),
     /// The registry has it for other machines only.
     #[error("`{image}` isn't made for this machine ({wanted}), only for {found}")]
     NoSuchPlatform {
@@ -220,6 +223,12 @@ pub enum InvalidImage {
     },
 }
 
+impl From<super::BlobError> for PullError {
+    fn from(error: super::BlobError) -> Self {
+        Self::Copy(error.into())
+    }
+}
+
 impl PullError {
     /// Returns true if a retry can't help until the config, the registry or its permissions change.
     pub fn is_permanent(&self) -> bool {
@@ -234,6 +243,7 @@ impl PullError {
             Self::Unreachable { .. }
             | Self::RateLimited { .. }
             | Self::NoCopy { .. }
+            | Self::Copy(_)
             | Self::BrokenOff { .. }
             | Self::Stalled { .. }
             | Self::Truncated { .. }

@@ -9,8 +9,8 @@ use mill_model::{Bytes, Digest, ImageRef, Timestamp};
 
 use super::config::sha256;
 use super::{
-    ClusterImages, GcReport, ImageConfig, Images, Layer, Login, Logins, Progress, PullError, StoredImage,
-    read_document,
+    ClusterImages, GcReport, ImageConfig, Images, Layer, Login, Logins, Progress, PullError, RegistryCopies,
+    StoredImage, read_document,
 };
 use crate::host::Disk;
 
@@ -102,6 +102,12 @@ impl FakeImages {
             tokio::time::sleep(slow).await;
         }
         let cluster = self.state().cluster.clone();
+        if let Some(cluster) = cluster.as_ref().filter(|it| image.digest.is_some() && it.has_copy(image))
+            && let Ok(blob) = sha256(image.untagged().to_string().as_bytes()).parse()
+            && read_document(&**cluster, image, &blob).await.is_ok()
+        {
+            return Ok(());
+        }
         if let Some((cluster, id)) = cluster.zip(image.pushed_id()) {
             read_document(&*cluster, image, &id.digest).await?;
         }
@@ -183,6 +189,13 @@ impl Images for FakeImages {
         let stored = StoredImage { image, digest: digest.clone(), bytes: 1024, pulled_at: Timestamp(0) };
         state.stored.insert(digest, stored);
         Ok(())
+    }
+
+    /// The copy has one blob, which is the image's name.
+    async fn copy(&self, image: &ImageRef, to: &RegistryCopies, _: u64) -> Result<(), PullError> {
+        self.ask(image).await?;
+        let blob = to.blobs.put(image, image.untagged().to_string().into()).await?;
+        Ok(to.complete(image, &[blob]).await?)
     }
 
     async fn list(&self) -> Result<Vec<StoredImage>, PullError> {

@@ -102,7 +102,7 @@ impl BlobStore {
         .await
     }
 
-    /// Rebuilds a layer, checks its diff ID, and stores it.
+    /// Rebuilds a layer, checks its diff ID, and stores it in place of the delta.
     ///
     /// # Errors
     /// A blob is missing, the result is another layer, or the disk fails.
@@ -113,6 +113,7 @@ impl BlobStore {
             check_room(directory, patch.size)?;
             let Blob { digest, size } = rebuild(directory, base, &patch).map_err(unusable(&patch.delta))?;
             store.record(&digest, &patch.diff_id).map_err(failed(directory))?;
+            files::remove(&directory.join(patch.delta.hex())).map_err(failed(directory))?;
             Ok(BlobDescriptor { media_type: OCI_ZSTD.to_owned(), digest, size })
         })
         .await
@@ -303,7 +304,8 @@ mod tests {
         assert!(store.patch(&shop, Patch { diff_id: digest(&old), ..patch.clone() }).await.is_err());
         assert_eq!(store.files().await.unwrap().len(), files);
 
-        let blob = store.patch(&shop, patch).await.unwrap();
+        let blob = store.patch(&shop, patch.clone()).await.unwrap();
+        assert_eq!(store.read(&shop, &patch.delta, 0).await.unwrap(), None);
         let stored = store.read(&shop, &blob.digest, 0).await.unwrap().unwrap();
         assert_eq!((zstd::decode_all(&*stored).unwrap(), digest(&stored)), (new, blob.digest));
     }

@@ -24,6 +24,7 @@ pub use layers::{LayerMatches, Patch};
 pub use logins::{CredentialHelper, CredentialHelperError, Login, Logins};
 pub(crate) use registry::trust::machine_tls;
 pub use registry::{Mirror, RegistrySettings, is_of_node};
+pub use registry_copies::RegistryCopies;
 pub use store::Store;
 pub(crate) use store::{CHAIN_LABEL, ready};
 
@@ -37,6 +38,7 @@ mod layers;
 mod logins;
 mod manifest;
 mod registry;
+mod registry_copies;
 mod store;
 
 /// A node's images.
@@ -45,7 +47,7 @@ pub trait Images: Send + Sync + 'static {
     /// From now on the node is known so to registries, and to others not at all.
     fn know(&self, logins: Logins);
 
-    /// From now on images that were pushed to the cluster come from there.
+    /// From now on images that the cluster holds come from there.
     fn know_cluster(&self, cluster: Arc<dyn ClusterImages>);
 
     /// The digest that a tag means now, without getting the image. A pinned reference answers itself.
@@ -68,6 +70,10 @@ pub trait Images: Send + Sync + 'static {
         progress: &(dyn Fn(Progress) + Send + Sync),
     ) -> Result<(), PullError>;
 
+    /// Makes a copy of a registry's pinned image that other nodes can pull. It continues an interrupted one, and leaves
+    /// `reserve` bytes of the disk free.
+    async fn copy(&self, image: &ImageRef, to: &RegistryCopies, reserve: u64) -> Result<(), PullError>;
+
     /// Lists the images that are ready to start.
     async fn list(&self) -> Result<Vec<StoredImage>, PullError>;
 
@@ -79,8 +85,11 @@ pub trait Images: Send + Sync + 'static {
     async fn remove_unused(&self, keep: &BTreeSet<Digest>) -> Result<GcReport, PullError>;
 }
 
-/// The images that were pushed to the cluster, on whichever node they are.
+/// The images that the cluster holds, on whichever node they are.
 pub trait ClusterImages: fmt::Debug + Send + Sync {
+    /// Returns true if a node that is up has a copy of an image.
+    fn has_copy(&self, image: &ImageRef) -> bool;
+
     /// Returns the next bytes of a manifest, config or layer of an image; none at its end.
     fn read<'a>(
         &'a self,

@@ -172,6 +172,9 @@ impl Cluster {
             Command::EndRevocation { host } => self.end_revocation(&host),
             Command::AddImage(new) => self.add_image(new),
             Command::HoldImage { id, node, is_held } => self.hold_image(&id, node, is_held),
+            Command::HoldRegistryImage { image, node, is_held } => {
+                Ok(self.hold_registry_image(&image, node, is_held))
+            }
             Command::DeleteImage(id) => self.delete_image(&id),
             Command::SetIssuer { issuer, external_key, dns_key } => {
                 self.set_issuer(issuer, external_key, dns_key)

@@ -325,6 +325,8 @@ fn transfers_data(author: &mut Author) {
 fn pushes_images(author: &mut Author) {
     "1234567".chars().for_each(|digit| author.writes(4, Command::AddImage(pushed(digit))));
     author.writes(4, Command::HoldImage { id: pushed('7').id, node: NodeId(2), is_held: true });
+    let image = author.cluster.deployed_registry_images().pop_first().unwrap();
+    author.writes(4, Command::HoldRegistryImage { image, node: NodeId(1), is_held: true });
     author.writes(4, Command::DeleteImage(pushed('3').id));
     assert_eq!(author.cluster.images.len(), 4);
 }

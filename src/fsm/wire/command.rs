@@ -201,6 +201,13 @@ impl Wire for Command {
             Command::HoldImage { id, node, is_held } => {
                 Kind::HoldImage(pb::HoldImage { id: id.to_string(), node: node.0, is_held: *is_held })
             }
+            Command::HoldRegistryImage { image, node, is_held } => {
+                Kind::HoldRegistryImage(pb::HoldRegistryImage {
+                    image: image.to_string(),
+                    node: node.0,
+                    is_held: *is_held,
+                })
+            }
             Command::DeleteImage(id) => Kind::DeleteImage(pb::DeleteImage { id: id.to_string() }),
             Command::SetIssuer { issuer, external_key, dns_key } => {
                 Kind::SetIssuer(certificate::issuer_message(issuer, external_key.as_ref(), dns_key.as_ref()))
@@ -309,6 +316,9 @@ fn command(kind: Kind, level: u32) -> Result<Command, Malformed> {
         Kind::EndRevocation(message) => Command::EndRevocation { host: message.host },
         Kind::AddImage(message) => Command::AddImage(super::image::read_addition(message)?),
         Kind::HoldImage(message) => super::image::read_holding(&message)?,
+        Kind::HoldRegistryImage(pb::HoldRegistryImage { image, node, is_held }) => {
+            Command::HoldRegistryImage { image: text(&image, "image")?, node: NodeId(node), is_held }
+        }
         Kind::DeleteImage(message) => Command::DeleteImage(text(&message.id, "image")?),
         Kind::ForgetVolume(message) => Command::ForgetVolume(text(&message.id, "volume")?),
         Kind::SetIssuer(message) => certificate::set_issuer(message)?,

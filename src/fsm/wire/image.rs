@@ -1,6 +1,7 @@
 //! Encodes and decodes pushed images.
 
-use mill_model::{Bytes, ImageId, NodeId};
+use imbl::OrdSet;
+use mill_model::{Bytes, ImageId, ImageRef, NodeId};
 use mill_protos::v1 as pb;
 
 use super::read::{Malformed, text, time};
@@ -59,4 +60,12 @@ pub(super) fn read_holding(message: &pb::HoldImage) -> Result<Command, Malformed
         node: NodeId(message.node),
         is_held: message.is_held,
     })
+}
+
+pub(super) fn copies_to_message((image, holders): (&ImageRef, &OrdSet<NodeId>)) -> pb::RegistryCopies {
+    pb::RegistryCopies { image: image.to_string(), holders: holders.iter().map(|node| node.0).collect() }
+}
+
+pub(super) fn read_copies(message: pb::RegistryCopies) -> Result<(ImageRef, OrdSet<NodeId>), Malformed> {
+    Ok((text(&message.image, "image")?, message.holders.into_iter().map(NodeId).collect()))
 }

@@ -1,9 +1,8 @@
 //! Tags to digests, once per deploy: every replica runs what the tag meant when the deploy was asked for.
 //!
-//! An image that can't be resolved refuses the deploy before anything changes, with one exception: if the registry
-//! can't be asked (rather than saying no), and the service already runs this very tag, it keeps the digest that it
-//! runs, with a warning. So a change of one service can be deployed while the registry of another one, which isn't
-//! touched, is down. A task that a user runs is content with an image that is on the node.
+//! An image that can't be resolved refuses the deploy before anything changes, with one exception: a service that
+//! already runs this very tag keeps its digest, with a warning. So one service can be changed while the registry of
+//! another one is down, or has withdrawn the tag. A task that a user runs is content with an image that is on the node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -76,11 +75,11 @@ pub(crate) async fn pin(
             None => {}
             Some(Ok(digest)) => container.image = image.pinned(digest.clone()),
             Some(Err(failure)) => match running(cluster, &project, name, &image) {
-                Some(digest) if !failure.is_permanent() => {
+                Some(digest) => {
                     notes.insert(name.clone(), vec![kept(&image, failure)]);
                     container.image = image.pinned(digest);
                 }
-                _ => unresolved.push(UnresolvedImage {
+                None => unresolved.push(UnresolvedImage {
                     workload: name.clone(),
                     image,
                     failure: failure.clone(),
@@ -142,11 +141,16 @@ fn last_run(cluster: &Cluster, tag: &ImageRef) -> Option<ImageRef> {
 }
 
 fn kept(image: &ImageRef, failure: &Failure) -> Warning {
+    let hint = if failure.is_permanent() {
+        "choose another tag: only the nodes have this image now"
+    } else {
+        "deploy again when its registry answers, if a newer one is wanted"
+    };
     Warning {
         code: WarningCode::ImageUnavailable,
         diagnostic: None,
         message: format!("{image} can't be resolved ({failure}): keeping the current digest"),
-        hint: Some("deploy again when its registry answers, if a newer one is wanted".to_owned()),
+        hint: Some(hint.to_owned()),
     }
 }
 

@@ -78,6 +78,7 @@ impl SharedStore {
         let Err(error) = self.fetch_once(containerd, getting).await else { return Ok(()) };
         // What an earlier process left may be what is wrong: once more from the start.
         let PullError::DigestMismatch { .. } = error else { return Err(error) };
+        self.suspect(&wanted.blob.digest);
         containerd.abort_blob(&wanted.blob.digest).await?;
         match self.fetch_once(containerd, getting).await {
             Err(mismatch @ PullError::DigestMismatch { .. }) => {

@@ -22,7 +22,7 @@ use tokio::sync::watch;
 use super::config::{self, ImageConfig};
 use super::error::PullError;
 use super::registry::{Registry, RegistrySettings};
-use super::{ClusterImages, GcReport, Images, InvalidImage, Logins, Progress, StoredImage};
+use super::{ClusterImages, GcReport, Images, InvalidImage, Logins, Progress, RegistryCopies, StoredImage};
 use crate::containerd::{Containerd, RuntimeError};
 use crate::files::NamedLocks;
 use crate::host::Disk;
@@ -30,6 +30,7 @@ use blob_progress::BlobProgress;
 
 mod blob_progress;
 mod collect;
+mod copy;
 mod fetch;
 mod origin;
 mod pull;
@@ -53,6 +54,8 @@ struct SharedStore {
     registry: Registry,
     /// `None` until the node is a member.
     cluster: Mutex<Option<Arc<dyn ClusterImages>>>,
+    /// Blobs that arrived damaged.
+    suspect_blobs: Mutex<BTreeSet<Digest>>,
     /// Pulls under way, by the name of the image record.
     flights: Mutex<BTreeMap<String, Flight>>,
     /// Images of several names may have one manifest, and with it one lease.
@@ -89,6 +92,7 @@ impl Store {
             containerd,
             registry,
             cluster: Mutex::default(),
+            suspect_blobs: Mutex::default(),
             flights: Mutex::default(),
             blobs: NamedLocks::default(),
             arrivals: BlobProgress::default(),
@@ -177,6 +181,10 @@ impl Images for Store {
                 return result;
             }
         }
+    }
+
+    async fn copy(&self, image: &ImageRef, to: &RegistryCopies, reserve: u64) -> Result<(), PullError> {
+        self.shared.copy(image, to, reserve).await
     }
 
     async fn list(&self) -> Result<Vec<StoredImage>, PullError> {

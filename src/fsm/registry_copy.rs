@@ -1,0 +1,87 @@
+//! Records the nodes that hold the deployed images of registries, so that only a new version needs its registry.
+
+use std::collections::BTreeSet;
+
+use mill_model::limits::IMAGE_COPIES;
+use mill_model::{ContainerSpec, ImageRef, NodeId};
+
+use crate::image::in_copy_order;
+use crate::{Cluster, CommandOutput};
+
+/// The share that one node has in keeping an image.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CopyDuty {
+    /// It fetches a copy, unless one of so many other nodes does so first.
+    Fetch {
+        turn: usize,
+    },
+    Keep,
+    None,
+}
+
+impl Cluster {
+    /// Lists the registry images of all services and tasks, except those of previews. An open deploy may return to its earlier ones.
+    pub fn deployed_registry_images(&self) -> BTreeSet<ImageRef> {
+        let deployed = self.projects.values().flat_map(|project| {
+            let services = project.services.values().map(|service| &service.spec.container);
+            services.chain(project.tasks.values().map(|task| &task.spec.container))
+        });
+        let open = self.deploys.values().filter(|deploy| deploy.outcome.is_none());
+        let earlier = open.flat_map(|deploy| deploy.before.values().map(|service| &service.spec.container));
+        deployed
+            .chain(earlier)
+            .filter(|container| !container.options.preview)
+            .flat_map(ContainerSpec::images)
+            .filter(|image| image.digest.is_some() && image.pushed_repository().is_none())
+            .map(ImageRef::untagged)
+            .collect()
+    }
+
+    /// The members that have a copy of an image, whether it was pushed or comes from a registry.
+    pub fn holders_of(&self, image: &ImageRef) -> BTreeSet<NodeId> {
+        let pushed = self.pushed_image(image).into_iter().flat_map(|(_, pushed)| &pushed.holders);
+        let pulled = self.registry_copies.get(&image.untagged()).into_iter().flatten();
+        pushed.chain(pulled).copied().filter(|node| self.nodes.contains_key(node)).collect()
+    }
+
+    /// Decides for a deployed image. `keepers` are the nodes whose copies count.
+    pub fn copy_duty(&self, image: &ImageRef, node: NodeId, keepers: &BTreeSet<NodeId>) -> CopyDuty {
+        let holders = self.holders_of(image);
+        let name = format!("{}/{}", image.registry, image.repository);
+        let (held, others): (Vec<NodeId>, Vec<NodeId>) =
+            in_copy_order(&name, keepers.iter().copied()).into_iter().partition(|it| holders.contains(it));
+
+        if holders.contains(&node) {
+            let is_surplus =
+                held.len() >= IMAGE_COPIES && !held.iter().take(IMAGE_COPIES).any(|it| *it == node);
+            return if is_surplus { CopyDuty::None } else { CopyDuty::Keep };
+        }
+        // A single node has the image in its container runtime. One node at a time fetches, so that the registry is asked once.
+        let is_needed = held.len() < IMAGE_COPIES && self.nodes.len() > 1;
+        match others.iter().position(|other| *other == node) {
+            Some(turn) if is_needed => CopyDuty::Fetch { turn },
+            _ => CopyDuty::None,
+        }
+    }
+
+    pub(crate) fn hold_registry_image(
+        &mut self,
+        image: &ImageRef,
+        node: NodeId,
+        is_held: bool,
+    ) -> CommandOutput {
+        let holders = self.registry_copies.entry(image.untagged()).or_default();
+        if is_held {
+            holders.insert(node);
+        } else {
+            holders.remove(&node);
+        }
+
+        let deployed = self.deployed_registry_images();
+        let is_kept = |(image, holders): &(ImageRef, imbl::OrdSet<NodeId>)| {
+            deployed.contains(image) && holders.iter().any(|holder| self.nodes.contains_key(holder))
+        };
+        self.registry_copies = self.registry_copies.clone().into_iter().filter(is_kept).collect();
+        CommandOutput::Plain
+    }
+}
