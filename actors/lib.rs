@@ -15,6 +15,7 @@ pub mod clones;
 pub mod containerd;
 pub mod datapath;
 pub mod dispatch;
+pub mod dns_access;
 #[cfg(test)]
 mod examples;
 pub mod gossip;

@@ -3,9 +3,11 @@
 use std::io::Result;
 
 fn main() -> Result<()> {
-    let files =
-        ["access", "adoption", "spec", "cloud", "notify", "volume", "state", "command", "gossip", "mirror"]
-            .map(|name| format!("mill/v1/{name}.proto"));
+    let files = [
+        "access", "adoption", "spec", "cloud", "domain", "notify", "volume", "state", "command", "gossip",
+        "mirror",
+    ]
+    .map(|name| format!("mill/v1/{name}.proto"));
     println!("cargo::rerun-if-changed=mill");
     // Maps in an order: the same state has the same bytes on every node.
     prost_build::Config::new().btree_map(["."]).compile_protos(&files, &["."])

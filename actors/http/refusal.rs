@@ -159,6 +159,9 @@ pub(super) fn rejected_write(rejected: &Rejected) -> ApiError {
         Rejected::Data(refusal) => super::resources::transfers::refused(refusal),
         Rejected::Quota(error) => over_quota(error),
         Rejected::TooManyReceivers => plain(Code::Conflict, "remove a receiver with `mill notify remove`"),
+        Rejected::TooManyDomains => {
+            plain(Code::Conflict, "point the other names at one domain with CNAME records")
+        }
         Rejected::NoSuchReceiver(_) => plain(Code::NotFound, "`mill notify list` lists the receivers"),
         Rejected::KeyReused => key_reused(said),
         Rejected::KeyReplaced => key_replaced(),

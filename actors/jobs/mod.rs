@@ -1,5 +1,6 @@
 //! Starts a member's background jobs, each as an actor of its own (see [`crate::kit::Job`]).
 
+mod domains;
 mod durations;
 mod epoch;
 mod image_copies;
@@ -22,6 +23,7 @@ use crate::member::JobContext;
 
 /// Starts all jobs as children of the caller.
 pub fn start(ctx: &ActorContext<impl Actor>, context: &JobContext) -> Result<(), ChildError> {
+    context.spawn(ctx, "domains", domains::DomainRecords::new)?;
     context.spawn(ctx, "durations", durations::Durations::new)?;
     context.spawn(ctx, "epoch", epoch::EpochRecord)?;
     context.spawn(ctx, "image-copies", image_copies::CopyJob::new)?;

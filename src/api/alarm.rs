@@ -135,11 +135,13 @@ pub enum Alarm {
     DockerTwin,
     /// A node that led lacks changes that another node has.
     Restored,
+    /// The records of a domain can't be updated.
+    Domain,
     /// A project is between Docker and Mill, and may be offline.
     AdoptionUnfinished,
 }
 
-mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, StoreBackup, Store, StoreDirectory, Verification, Apart, Runtime, VolumeFull, VolumeCritical, VolumeMissing, VolumeDamaged, VolumeSetAside, VolumeWaits, VolumeStuck, Standby, VolumeUnconfirmed, VolumeDiverged, FileServer, Sealed, DiskFilling, DiskFull, PasswordExpires, ClockSet, Notification, Shipping, PublicDatabase, ContainerPaths, NetworkOverlap, TokenExpires, CaExpires, AppArmor, JobStuck, DockerTwin, Restored, AdoptionUnfinished);
+mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, StoreBackup, Store, StoreDirectory, Verification, Apart, Runtime, VolumeFull, VolumeCritical, VolumeMissing, VolumeDamaged, VolumeSetAside, VolumeWaits, VolumeStuck, Standby, VolumeUnconfirmed, VolumeDiverged, FileServer, Sealed, DiskFilling, DiskFull, PasswordExpires, ClockSet, Notification, Shipping, PublicDatabase, ContainerPaths, NetworkOverlap, TokenExpires, CaExpires, AppArmor, JobStuck, DockerTwin, Domain, Restored, AdoptionUnfinished);
 
 impl Alarm {
     pub const fn as_str(self) -> &'static str {
@@ -181,6 +183,7 @@ impl Alarm {
             Self::DockerTwin => "Docker runs a second copy of a project",
             Self::AdoptionUnfinished => "a switch between Docker and Mill isn't finished",
             Self::Restored => "a node was restored to an earlier state",
+            Self::Domain => "DNS records can't be updated",
             Self::JobStuck => "a cron job doesn't end",
             Self::ContainerPaths => "a path of the container network is blocked",
             Self::NetworkOverlap => "two networks overlap",
@@ -225,6 +228,7 @@ impl Alarm {
             Self::CaExpires => "ca_expires",
             Self::AppArmor => "apparmor",
             Self::Restored => "restored",
+            Self::Domain => "domain",
             Self::JobStuck => "job_stuck",
             Self::DockerTwin => "docker_twin",
             Self::AdoptionUnfinished => "adoption_unfinished",
@@ -312,6 +316,7 @@ impl Alarm {
             Self::CaExpires => CA_EXPIRES,
             Self::AppArmor => APPARMOR,
             Self::Restored => crate::recovery::RESTORED,
+            Self::Domain => crate::domains::NOT_UPDATED,
             Self::JobStuck => crate::tasks::JOB_STUCK,
             Self::DockerTwin => crate::adoption::DOCKER_TWIN,
             Self::AdoptionUnfinished => crate::adoption::UNFINISHED,

@@ -30,6 +30,7 @@ pub mod daemon;
 pub mod deploys;
 pub mod dns;
 pub mod doctor;
+pub mod domains;
 pub mod endpoint;
 pub mod error;
 pub mod events;

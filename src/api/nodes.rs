@@ -115,6 +115,9 @@ pub struct RebootForecast {
     pub drains_volumes: bool,
     /// The services and tasks that run on the node.
     pub workloads: Vec<RebootImpact>,
+    /// The domains for which resolvers may still give out the node's address.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub domains: Vec<String>,
 }
 
 /// Filter for the machine that a request is about.
@@ -135,7 +138,7 @@ pub struct Member {
     pub removed: bool,
     /// The start of the answering daemon, if that is this very node. With it, a clone learns that its original runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub running_since: Option<mill_model::Timestamp>,
+    pub running_since: Option<Timestamp>,
 }
 
 /// Options for the removal of a node.

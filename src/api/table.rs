@@ -49,6 +49,7 @@ static RESOURCES: &[&[Route]] = &[
     tokens::ROUTES,
     registries::ROUTES,
     notify::ROUTES,
+    crate::domains::ROUTES,
     shipping::ROUTES,
     seal::ROUTES,
     daemon::ROUTES,

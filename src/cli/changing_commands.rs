@@ -8,7 +8,7 @@ use crate::ui::Ui;
 use crate::ui::target_line::announce;
 
 /// Commands that change the cluster or a volume. Those that change a project call [`announce`] once they have found it.
-const CHANGING_COMMANDS: [&str; 37] = [
+const CHANGING_COMMANDS: [&str; 39] = [
     "actors restart",
     "backup store remove",
     "backup store set",
@@ -20,6 +20,8 @@ const CHANGING_COMMANDS: [&str; 37] = [
     "node add",
     "node label",
     "node remove",
+    "domain add",
+    "domain remove",
     "notify add",
     "notify remove",
     "provider remove",

@@ -147,6 +147,8 @@ enum Command {
     Image(commands::image::ImageArgs),
     #[command(alias = "route")]
     Routes(routes::RoutesArgs),
+    #[command(alias = "domains")]
+    Domain(commands::domain::DomainArgs),
     Dns(dns::DnsArgs),
 
     Run(Box<run::RunArgs>),

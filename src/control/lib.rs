@@ -7,6 +7,7 @@ pub mod backups;
 pub mod certificates;
 pub mod dispatch;
 pub mod dns;
+pub mod domains;
 pub mod ingress;
 pub mod isolation;
 pub mod leader;

@@ -9,6 +9,7 @@ use crate::clock::FakeClock;
 use crate::cloud::FakeCloud;
 use crate::containers::FakeContainers;
 use crate::datapath::FakeDatapath;
+use crate::dns_provider::FakeDnsRecords;
 use crate::images::FakeImages;
 use crate::node_drivers::Drivers;
 use crate::notify::FakeNotifier;
@@ -29,6 +30,7 @@ pub struct Fakes {
     pub scratch: FakeScratch,
     pub volumes: FakeVolumes,
     pub cloud: FakeCloud,
+    pub dns_records: FakeDnsRecords,
     pub notifier: FakeNotifier,
     pub shipper: FakeShipper,
     pub sockets: FakeSockets,
@@ -49,6 +51,7 @@ impl Default for Fakes {
             scratch: FakeScratch::default(),
             volumes: FakeVolumes::default(),
             cloud: FakeCloud::default(),
+            dns_records: FakeDnsRecords::default(),
             notifier: FakeNotifier::default(),
             shipper: FakeShipper::default(),
             sockets: FakeSockets::default(),
@@ -72,6 +75,7 @@ impl Fakes {
             volumes: Arc::new(self.volumes.clone()),
             stores: Arc::new(FakeStores),
             cloud: Arc::new(self.cloud.clone()),
+            dns_records: Arc::new(self.dns_records.clone()),
             notifier: Arc::new(self.notifier.clone()),
             shipper: Arc::new(self.shipper.clone()),
             sockets: Arc::new(self.sockets.clone()),

@@ -13,6 +13,7 @@ pub mod containers;
 pub mod datapath;
 pub mod disk;
 pub mod dns;
+pub mod dns_provider;
 mod error_chain;
 #[cfg(any(test, feature = "fakes"))]
 pub mod fakes;

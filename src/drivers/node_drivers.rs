@@ -14,6 +14,7 @@ use crate::cloud::Cloud;
 use crate::containers::Containers;
 use crate::datapath::Datapath;
 use crate::disk::Disk;
+use crate::dns_provider::DnsRecords;
 use crate::images::Images;
 use crate::logs::Logs;
 use crate::mesh::Mesh;
@@ -56,6 +57,7 @@ pub struct Drivers {
     pub volumes: Arc<dyn Volumes>,
     pub stores: Arc<dyn Stores>,
     pub cloud: Arc<dyn Cloud>,
+    pub dns_records: Arc<dyn DnsRecords>,
     pub notifier: Arc<dyn Notifier>,
     pub shipper: Arc<dyn Shipper>,
     pub sockets: Arc<dyn Sockets>,

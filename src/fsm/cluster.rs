@@ -23,6 +23,7 @@ use crate::cloud::Provider;
 use crate::data_origin::FormerData;
 use crate::deletion::Deletion;
 use crate::deploy::Deploy;
+use crate::domain::Domain;
 use crate::epoch::Epochs;
 use crate::event::Event;
 use crate::idempotency::IdempotencyRecord;
@@ -117,6 +118,8 @@ pub struct Cluster {
     pub registry_copies: OrdMap<ImageRef, OrdSet<NodeId>>,
     /// Certificates of the hosts that routes name.
     pub certificates: Arc<Certificates>,
+    /// The host names whose address records the cluster keeps.
+    pub domains: OrdMap<String, Domain>,
     pub settings: ClusterSettings,
     /// The last one; `None` if there was none.
     pub rebalance: Option<Rebalance>,
@@ -206,6 +209,7 @@ impl Default for Cluster {
             images: OrdMap::new(),
             registry_copies: OrdMap::new(),
             certificates: Arc::default(),
+            domains: OrdMap::new(),
             settings: ClusterSettings::default(),
             rebalance: None,
             runnables: OrdMap::new(),

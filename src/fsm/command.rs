@@ -23,6 +23,7 @@ use crate::backup::{
 use crate::certificate::{AcmeAccount, ExternalKey, FinishedOrder, OwnCertificate};
 use crate::cloud::CloudCommand;
 use crate::deploy::{Outcome, StepReason, StepState};
+use crate::domain::DomainChange;
 use crate::idempotency::IdempotencyKey;
 use crate::image::NewImage;
 use crate::keys::{KeyRotation, ResealedValues};
@@ -268,6 +269,7 @@ pub enum Command {
     EndRevocation {
         host: String,
     },
+    ChangeDomain(String, DomainChange),
     ChangeSettings(SettingsChange),
     /// Has replicas moved to nodes that suit them better.
     BeginRebalance {

@@ -22,6 +22,7 @@ pub mod data_origin;
 pub mod deletion;
 pub mod deploy;
 mod directory;
+pub mod domain;
 pub mod epoch;
 pub mod event;
 pub mod idempotency;

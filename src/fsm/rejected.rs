@@ -166,6 +166,8 @@ pub enum Rejected {
     Data(#[from] DataRefusal),
     #[error("the limit of {} notification receivers is reached", limits::RECEIVERS_MAX)]
     TooManyReceivers,
+    #[error("a cluster keeps the records of at most {} domains", mill_model::domain::DOMAINS_MAX)]
+    TooManyDomains,
     #[error("there is no receiver `{0}`")]
     NoSuchReceiver(ReceiverName),
     /// Visitors of the other project would be led to this one.

@@ -110,6 +110,12 @@ impl Cluster {
         let hosts = self.routed_hosts().into_iter();
         let names = hosts.flat_map(|host| [Some(host), self.certificates.shown(host).map(|(name, _)| name)]);
         let routed: BTreeSet<String> = names.flatten().map(str::to_owned).collect();
+        let is_routed = |name: &String| {
+            routed
+                .iter()
+                .any(|host| host == name || mill_model::route::wildcard_above(host).as_ref() == Some(name))
+        };
+        self.domains = kept(&self.domains, |name, _| is_routed(name));
         let certificates = Arc::make_mut(&mut self.certificates);
         certificates.hosts = kept(&certificates.hosts, |host, _| routed.contains(host));
         self.prune_runnables();

@@ -18,6 +18,7 @@ pub mod container_name;
 pub mod container_network;
 pub mod decrypted_secrets;
 pub mod dns;
+pub mod domain;
 pub mod exec_error;
 pub mod external_address;
 pub mod failure;

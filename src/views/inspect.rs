@@ -19,7 +19,7 @@ pub fn inspect(view: &View<'_>, target: &Target) -> Option<Inspected> {
         }
         Target::Project(name) => {
             let known = cluster.projects.get(name)?;
-            let project = Box::new(projects::project(cluster, known));
+            let project = Box::new(projects::project(cluster, &view.down, known));
             let history = projects::history(cluster, known);
             Some(Inspected::Project { project, spec: Box::new(known.spec()), history })
         }

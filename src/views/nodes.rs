@@ -43,6 +43,10 @@ pub fn reboot_forecast(view: &View<'_>, node: &mill_fsm::Node) -> RebootForecast
     RebootForecast {
         drains_volumes: node.drains_volumes(),
         workloads: reboots::forecast(view.cluster, &view.down, node.facts.id),
+        domains: mill_control::domains::leading_to(view.cluster, &view.down, node.facts.id, view.now)
+            .into_iter()
+            .map(str::to_owned)
+            .collect(),
     }
 }
 

@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 use mill_api::deploys::DeployState;
 use mill_api::plan::{Warning, WarningCode};
 use mill_api::projects::{HistoryEntry, Project, ProjectDeploy};
+use mill_control::leader::DownNodes;
 use mill_fsm::{Cluster, DeployRecord, Outcome};
 use mill_model::external_address::external_addresses;
 use mill_model::node::public_address;
@@ -13,14 +14,14 @@ use mill_model::{Commit, DeployId, ImageRef, Phase, ProjectSpec, ServiceSpec, Wo
 use super::{count, deploys, millis};
 
 /// All projects, by name.
-pub fn projects(cluster: &Cluster) -> Vec<Project> {
-    cluster.projects.values().map(|known| project(cluster, known)).collect()
+pub fn projects(cluster: &Cluster, down: &DownNodes) -> Vec<Project> {
+    cluster.projects.values().map(|known| project(cluster, down, known)).collect()
 }
 
-pub fn project(cluster: &Cluster, project: &mill_fsm::Project) -> Project {
+pub fn project(cluster: &Cluster, down: &DownNodes, project: &mill_fsm::Project) -> Project {
     let current = current(project);
     Project {
-        addresses: project.services.values().flat_map(|service| urls(cluster, &service.spec)).collect(),
+        addresses: project.services.values().flat_map(|service| urls(cluster, down, &service.spec)).collect(),
         commit: current.and_then(|past| commit(cluster, past)),
         name: project.name.clone(),
         services: count(project.services.len()),
@@ -142,11 +143,11 @@ fn images(target: &ProjectSpec) -> std::collections::BTreeMap<WorkloadName, Imag
 }
 
 /// Lists a service's routes and published ports.
-pub(crate) fn urls(cluster: &Cluster, service: &ServiceSpec) -> Vec<String> {
+pub(crate) fn urls(cluster: &Cluster, down: &DownNodes, service: &ServiceSpec) -> Vec<String> {
     let node = cluster
         .nodes
         .values()
-        .next()
+        .min_by_key(|node| down.contains(&node.facts.id))
         .map_or(Ipv4Addr::LOCALHOST.into(), |node| public_address(&node.labels, node.facts.advertise));
     external_addresses(service, |_| node)
 }

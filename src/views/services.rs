@@ -87,7 +87,7 @@ fn without_problem(view: &View<'_>, workload: &Workload) -> Option<Service> {
         restarts: live.iter().map(|alloc| alloc.status.incarnation.0.saturating_sub(1)).sum(),
         endpoints: endpoints(cluster, &healthy),
         routes: routes(shown.runnable),
-        urls: deployed.map(|service| projects::urls(cluster, &service.spec)).unwrap_or_default(),
+        urls: deployed.map(|service| projects::urls(cluster, &view.down, &service.spec)).unwrap_or_default(),
         commit: cluster
             .projects
             .get(&workload.project)

@@ -9,7 +9,7 @@ use http::Uri;
 use mill_api::endpoint::EmptyAnswer;
 use mill_api::routes::{self, AddCertificate, DnsAccount, ExternalAccount, OwnCertificate, SetIssuer};
 use mill_api::{ApiError, Code};
-use mill_drivers::acme::check_dns_key;
+use mill_drivers::dns_provider::check_dns_key;
 use mill_drivers::ingress::{CheckedCertificate, label};
 use mill_drivers::seal::Seal;
 use mill_fsm::certificate::{self, ExternalKey};

@@ -11,6 +11,7 @@ mod daemon;
 pub(crate) mod data_origins;
 mod deploys;
 mod dns;
+pub(super) mod domains;
 mod failover;
 mod host_certs;
 mod images;
@@ -76,6 +77,7 @@ pub(super) fn router() -> Router {
         metrics::serve,
         nodes::serve,
         notify::serve,
+        domains::serve,
         shipping::serve,
         ports::serve,
         problems::serve,

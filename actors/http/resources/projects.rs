@@ -26,8 +26,8 @@ async fn state(Call { server, cluster, .. }: Call, name: ProjectName) -> Answer<
     })
 }
 
-async fn list(Call { cluster, .. }: Call) -> Answer<Vec<Project>> {
-    Ok(mill_views::projects::projects(&cluster))
+async fn list(Call { server, cluster, .. }: Call) -> Answer<Vec<Project>> {
+    Ok(mill_views::projects::projects(&cluster, &server.down()))
 }
 
 async fn history(Call { cluster, .. }: Call, name: ProjectName) -> Answer<Vec<HistoryEntry>> {

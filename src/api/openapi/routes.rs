@@ -33,6 +33,7 @@ pub(super) fn segment(name: &str, generator: &mut SchemaGenerator) -> (&'static 
         "token" => ("The token's name or number.", text),
         "task" => ("The task's ID, or a unique prefix of it.", text),
         "host" => ("The registry's host, optionally with a port.", generator.subschema_for::<RegistryHost>()),
+        "domain" => ("The host name or wildcard.", text),
         "site" => ("The host or wildcard, as its certificate names it.", text),
         "anything" => (
             "Any unambiguous name of a node, project, service, task, alloc or deploy: `shop/web`, `web-7k2f`, `#14`.",

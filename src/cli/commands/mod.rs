@@ -13,6 +13,7 @@ pub(crate) mod dashboard;
 pub(crate) mod deploy;
 pub(crate) mod dns;
 pub mod doctor;
+pub(crate) mod domain;
 pub(crate) mod down;
 pub(crate) mod drain;
 pub(crate) mod env;

@@ -369,6 +369,8 @@ mod tests {
             ("init", "name"),
             ("cert remove", "host"),
             ("dns", "name"),
+            ("domain add", "name"),
+            ("domain remove", "name"),
             ("join", "name"),
             ("join", "token"),
             ("login", "name"),

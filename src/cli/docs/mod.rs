@@ -306,7 +306,7 @@ fn all_commands_of_this_version_are_there() {
     names.sort_unstable();
     assert_eq!(
         names.join(" "),
-        "actors adopt allocs backup cert clean completions compose console context cp daemon debug deploy dev dns doctor down drain env events exec halt history image init inspect join \
+        "actors adopt allocs backup cert clean completions compose console context cp daemon debug deploy dev dns doctor domain down drain env events exec halt history image init inspect join \
          kill leave login logout logs maintenance man mesh node nodes notify package plan plane port-forward promote provider ps rebalance reboot recover registry remove restart resume rollback routes run scale secret \
          services settings ship spawn start status stop token top ui undeploy unseal up upgrade version volume why"
     );

@@ -14,7 +14,7 @@ pub(super) fn of(path: &[&str]) -> &'static [Example] {
     all.find(|(command, _)| *command == path).map_or(&[], |(_, examples)| examples)
 }
 
-const EXAMPLES: [(&str, &[Example]); 126] = [
+const EXAMPLES: [(&str, &[Example]); 130] = [
     (
         "",
         &[
@@ -365,6 +365,10 @@ const EXAMPLES: [(&str, &[Example]); 126] = [
     ),
     ("registry logout", &[("mill registry logout registry.example.com", "Remove the stored credentials.")]),
     ("registry list", &[("mill registry list", "List registries with stored credentials.")]),
+    ("domain", &[("mill domain add shop.example.com", "Point the name at all nodes that are up.")]),
+    ("domain add", &[("mill domain add '*.example.com' --ttl 2m", "Manage a wildcard, with a longer TTL.")]),
+    ("domain list", &[("mill domain list", "Show the addresses that each name has now.")]),
+    ("domain remove", &[("mill domain remove shop.example.com", "Manage the records yourself again.")]),
     ("routes", &[("mill routes", "List hostnames and the services behind them.")]),
     ("dns", &[("mill dns db.shop", "Show the service's address and which clients may connect.")]),
     (

@@ -25,8 +25,8 @@ use tokio::net::lookup_host;
 use tokio::time::timeout;
 use tracing::warn;
 
-use super::dns::Challenge;
 use super::{Acme, AcmeError, CertificateRequest, NewAccount, NewCertificate, RenewalWindow};
+use crate::dns_provider::Challenge;
 use crate::error_chain;
 use crate::node_directory::{Validity, authority_key_and_serial};
 

@@ -6,7 +6,6 @@
 //! - **Most DNS providers need a program of the operator's.** There are a hundred of them, each with an API of its own.
 
 mod client;
-mod dns;
 #[cfg(any(test, feature = "fakes"))]
 mod fake;
 mod revoke;
@@ -18,8 +17,9 @@ use async_trait::async_trait;
 use mill_model::{Issuer, SecretBox, Timestamp};
 use thiserror::Error;
 
+use crate::dns_provider::DnsError;
+
 pub use client::AcmeClient;
-pub use dns::{DnsError, check_dns_key};
 #[cfg(any(test, feature = "fakes"))]
 pub use fake::FakeAcme;
 

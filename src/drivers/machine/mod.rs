@@ -57,6 +57,7 @@ impl HostDrivers {
             volumes: Arc::new(volumes.clone()),
             stores: Arc::new(stores),
             cloud: Arc::new(HttpCloud::new(Arc::clone(timings))),
+            dns_records: Arc::new(crate::dns_provider::ProviderRecords),
             notifier: Arc::new(NetworkNotifier { timings: Arc::clone(timings) }),
             shipper: Arc::new(NetworkShipper::new(Arc::clone(timings))),
             sockets: Arc::new(ProcSockets::with_containers(&runtime.cgroup_parent)),

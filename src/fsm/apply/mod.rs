@@ -184,6 +184,7 @@ impl Cluster {
             Command::ScheduleRenewal { host, until, at } => self.schedule_renewal(&host, until, at),
             Command::SetAcmeAccount { directory, account } => self.set_acme_account(&directory, account),
             Command::FinishOrder(order) => self.finish_order(order),
+            Command::ChangeDomain(name, change) => self.change_domain(name, change),
             Command::ChangeSettings(change) => self.change_settings(&change),
             Command::BeginRebalance { after_return } => self.begin_rebalance(after_return),
             Command::MoveReplica(alloc) => self.move_replica(alloc),

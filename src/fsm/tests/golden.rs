@@ -9,6 +9,7 @@ mod backups;
 mod certificates;
 mod cloud;
 mod compose;
+mod domains;
 mod network;
 mod notify;
 mod projects;
@@ -325,8 +326,6 @@ fn transfers_data(author: &mut Author) {
 fn pushes_images(author: &mut Author) {
     "1234567".chars().for_each(|digit| author.writes(4, Command::AddImage(pushed(digit))));
     author.writes(4, Command::HoldImage { id: pushed('7').id, node: NodeId(2), is_held: true });
-    let image = author.cluster.deployed_registry_images().pop_first().unwrap();
-    author.writes(4, Command::HoldRegistryImage { image, node: NodeId(1), is_held: true });
     author.writes(4, Command::DeleteImage(pushed('3').id));
     assert_eq!(author.cluster.images.len(), 4);
 }
@@ -357,6 +356,7 @@ fn written() -> String {
     projects::changes_a_project(&mut author);
     backups::restores_a_directory(&mut author);
     standbys::fails_over(&mut author);
+    domains::keeps_records(&mut author);
     network::assigns_addresses(&mut author);
     deploys_everything(&mut author);
     certificates::orders_certificates(&mut author);

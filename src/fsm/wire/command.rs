@@ -208,6 +208,9 @@ impl Wire for Command {
                     is_held: *is_held,
                 })
             }
+            Command::ChangeDomain(name, change) => {
+                Kind::ChangeDomain(super::domain::change_to_message(name, change))
+            }
             Command::DeleteImage(id) => Kind::DeleteImage(pb::DeleteImage { id: id.to_string() }),
             Command::SetIssuer { issuer, external_key, dns_key } => {
                 Kind::SetIssuer(certificate::issuer_message(issuer, external_key.as_ref(), dns_key.as_ref()))
@@ -319,6 +322,7 @@ fn command(kind: Kind, level: u32) -> Result<Command, Malformed> {
         Kind::HoldRegistryImage(pb::HoldRegistryImage { image, node, is_held }) => {
             Command::HoldRegistryImage { image: text(&image, "image")?, node: NodeId(node), is_held }
         }
+        Kind::ChangeDomain(message) => super::domain::read_change(message)?,
         Kind::DeleteImage(message) => Command::DeleteImage(text(&message.id, "image")?),
         Kind::ForgetVolume(message) => Command::ForgetVolume(text(&message.id, "volume")?),
         Kind::SetIssuer(message) => certificate::set_issuer(message)?,

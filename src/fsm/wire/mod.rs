@@ -10,6 +10,7 @@ mod cloud;
 mod command;
 mod data_origin;
 mod deploy;
+mod domain;
 mod epoch;
 mod event;
 mod grant;

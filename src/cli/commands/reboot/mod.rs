@@ -88,7 +88,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &RebootA
         ui.say(&notice::describe(&node.name, &forecast, is_only_primary))?;
         run.accepted.extend(notice::interrupted_services(&forecast).cloned());
     }
-    ui.say("a node's own address is unreachable while it reboots")?;
+    ui.say("a node's own address is unreachable while it reboots; the names in `mill domain list` leave it first")?;
     ui.confirm(&format!("Reboot {}?", count(targets.len(), "node")), args.yes)?;
     match interruptible(Box::pin(run.reboot_all(ui, &mut targets))).await {
         Ok(()) => ui.answer(&serde_json::json!({"rebooted": run.rebooted}), |_, _| String::new()),

@@ -50,7 +50,11 @@ pub(super) fn remaining_work(node: &NodeName, forecast: &RebootForecast) -> Obst
         _ => impact.workload.to_string(),
     };
     let names = join_names(forecast.workloads.iter().filter(|impact| impact.leaving > 0).map(name), ", ");
-    (!names.is_empty()).then(|| format!("{node} still runs {names}"))
+    if !names.is_empty() {
+        return Some(format!("{node} still runs {names}"));
+    }
+    let domains = forecast.domains.join(", ");
+    (!domains.is_empty()).then(|| format!("resolvers may still send the clients of {domains} to {node}"))
 }
 
 #[cfg(test)]
@@ -72,7 +76,11 @@ mod tests {
             ("report", RebootEffect::Task, 1, 0),
             ("web", RebootEffect::Moves, 1, 0),
         ];
-        let forecast = RebootForecast { drains_volumes: false, workloads: workloads.map(impact).into() };
+        let forecast = RebootForecast {
+            drains_volumes: false,
+            workloads: workloads.map(impact).into(),
+            domains: vec![],
+        };
         let node = "one".parse().unwrap();
         assert_eq!(
             describe(&node, &forecast, false),

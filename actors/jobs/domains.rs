@@ -1,0 +1,176 @@
+//! Points the records of the cluster's domains at the nodes that serve clients, where this node leads.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use futures::future::join_all;
+use mill_control::domains::wanted;
+use mill_drivers::error_chain;
+use mill_fsm::domain::{Domain, DomainChange};
+use mill_fsm::{Cluster, Command};
+use mill_gossip::Liveness;
+use mill_model::NodeId;
+use mill_model::limits::PROBLEM_CHARS_MAX;
+use mill_model::outage::Reachability;
+use mill_model::text::cut;
+use tokio::time::{Instant, sleep};
+use tracing::{info, warn};
+
+use crate::dns_access::dns_access;
+use crate::kit::{Job, JobError, JobResult};
+use crate::member::JobContext;
+
+/// Interval between two looks at the nodes' health. It adds to the time of a failover.
+const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Time that a returning node gets to load its routes. It also slows a node that keeps failing.
+const RETURN_DELAY: Duration = Duration::from_secs(10);
+
+/// Interval at which records are compared with the provider's, which a person or a deposed leader may have changed.
+const CHECK_INTERVAL: Duration = Duration::from_secs(300);
+
+/// First pause after a failed update. It doubles up to [`CHECK_INTERVAL`].
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
+
+const MOVED: &str = "the records point at another server, of which this one may be a clone; `mill domain add --replace` takes them over";
+
+type Addresses = BTreeSet<IpAddr>;
+
+pub(super) struct DomainRecords {
+    context: JobContext,
+    attempts: BTreeMap<String, Attempt>,
+}
+
+/// The last update of a domain, since this node leads.
+struct Attempt {
+    /// The domain afterwards. An admin's change of it makes another update due.
+    domain: Option<Domain>,
+    addresses: Addresses,
+    failures: u32,
+    next_at: Instant,
+}
+
+impl Job for DomainRecords {
+    type Work = Vec<(String, Addresses)>;
+
+    async fn next(&mut self) -> Self::Work {
+        let node = &self.context.node;
+        let is_responsible = || {
+            let cluster = node.cluster();
+            !cluster.domains.is_empty() && !cluster.is_rehearsal && node.is_leading()
+        };
+        loop {
+            if !is_responsible() {
+                self.attempts.clear();
+                node.until_some(|| is_responsible().then_some(())).await;
+            }
+            let due = self.due(&node.cluster());
+            if !due.is_empty() {
+                return due;
+            }
+            sleep(LOOK_INTERVAL).await;
+        }
+    }
+
+    async fn run(&mut self, due: Self::Work) -> JobResult {
+        let cluster = self.context.node.cluster();
+        let results =
+            join_all(due.iter().map(|(name, addresses)| self.update(&cluster, name, addresses))).await;
+
+        let now = self.context.node.cluster();
+        self.attempts.retain(|name, _| now.domains.contains_key(name));
+        let mut summary = format!("domains checked: {}", due.len());
+        for ((name, addresses), result) in due.into_iter().zip(results) {
+            let earlier = self.attempts.get(&name).map_or(0, |attempt| attempt.failures);
+            let (failures, pause) = match &result {
+                Ok(()) => (0, CHECK_INTERVAL),
+                Err(_) => (
+                    earlier + 1,
+                    RETRY_PAUSE.saturating_mul(2u32.saturating_pow(earlier)).min(CHECK_INTERVAL),
+                ),
+            };
+            let domain = now
+                .domains
+                .get(&name)
+                .filter(|it| cluster.domains.get(&name).is_some_and(|before| before.settings == it.settings));
+            let attempt =
+                Attempt { domain: domain.cloned(), addresses, failures, next_at: Instant::now() + pause };
+            self.attempts.insert(name.clone(), attempt);
+            // Each domain has its own pause, so a failure mustn't pause the job.
+            if result.is_err() {
+                summary = format!("the records of {name} aren't updated");
+            }
+        }
+        Ok(summary)
+    }
+}
+
+impl DomainRecords {
+    pub(super) const fn new(context: JobContext) -> Self {
+        Self { context, attempts: BTreeMap::new() }
+    }
+
+    fn due(&self, cluster: &Cluster) -> Vec<(String, Addresses)> {
+        let node = &self.context.node;
+        let outages = node.published.outages.borrow().clone();
+        let unreachable: BTreeSet<NodeId> = outages
+            .into_iter()
+            .filter(|(_, it)| it.machine == Reachability::Unreachable)
+            .map(|(id, _)| id)
+            .collect();
+        let seen = node.channels.seen.borrow().clone();
+        let settling =
+            seen.iter().filter(|(_, it)| it.standing != Liveness::Alive || it.since.elapsed() < RETURN_DELAY);
+        let settling: BTreeSet<NodeId> = settling.map(|(id, _)| *id).collect();
+
+        let mut due = vec![];
+        for (name, domain) in &cluster.domains {
+            let none = BTreeSet::new();
+            let settling = if domain.published.is_empty() { &none } else { &settling };
+            let addresses = wanted(cluster, domain, &unreachable, settling);
+            let is_done = self.attempts.get(name).is_some_and(|last| {
+                last.addresses == addresses
+                    && last.domain.as_ref() == Some(domain)
+                    && Instant::now() < last.next_at
+            });
+            if !is_done && !addresses.is_empty() {
+                due.push((name.clone(), addresses));
+            }
+        }
+        due
+    }
+
+    async fn update(&self, cluster: &Cluster, name: &str, addresses: &Addresses) -> Result<(), JobError> {
+        let JobContext { node, log } = &self.context;
+        let Some(domain) = cluster.domains.get(name) else { return Ok(()) };
+        let drivers = &node.outside.drivers;
+        let replace = async {
+            let has_moved = !domain.published.is_empty() && domain.published.is_disjoint(addresses);
+            if has_moved && cluster.nodes.len() == 1 {
+                return Err(MOVED.to_owned());
+            }
+            let access = dns_access(cluster, &*drivers.seal).map_err(|error| error_chain(&error))?;
+            let replaced =
+                drivers.dns_records.replace(&access, name, addresses, domain.settings.ttl_seconds).await;
+            replaced.map_err(|error| cut(error_chain(&error), PROBLEM_CHARS_MAX))
+        };
+
+        let change = |change| Command::ChangeDomain(name.to_owned(), change);
+        match replace.await {
+            Ok(()) if domain.published == *addresses && domain.failure.is_none() => {}
+            Ok(()) => {
+                info!(domain = name, ?addresses, "updated the DNS records");
+                log.propose(change(DomainChange::Published(addresses.clone()))).await?;
+            }
+            Err(reason) => {
+                if domain.failure.as_ref() != Some(&reason) {
+                    log.propose(change(DomainChange::Failed(reason.clone()))).await?;
+                }
+                warn!(domain = name, reason, "the DNS records can't be updated; retrying");
+                return Err(JobError::new(reason));
+            }
+        }
+        Ok(())
+    }
+}

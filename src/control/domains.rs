@@ -1,0 +1,142 @@
+//! Chooses the addresses for the records of a domain: those of the nodes that serve clients.
+//!
+//! # Why
+//! - **A drained node is left out,** so that it can be rebooted once resolvers have dropped its address.
+//! - **The set is never empty.** Resolvers keep a negative answer for much longer than the TTL.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use mill_fsm::domain::Domain;
+use mill_fsm::{Cluster, Node};
+use mill_model::domain::DomainSettings;
+use mill_model::networks::is_reachable;
+use mill_model::node::public_address;
+use mill_model::{NodeId, Timestamp};
+
+/// Returns every address that a domain may get, with its node.
+pub fn candidates<'a>(cluster: &'a Cluster, settings: &DomainSettings) -> Vec<(&'a Node, IpAddr)> {
+    let named = &settings.node_addresses;
+    let members = cluster.nodes.values().filter(|node| node.is_member);
+    let mut all: Vec<_> = members
+        .map(|node| (node, public_address(&node.labels, node.facts.advertise)))
+        .filter(|(_, address)| is_reachable(address))
+        .filter(|(_, address)| named.iter().all(|it| it.address.is_ipv4() != address.is_ipv4()))
+        .collect();
+    // Clients on the internet can't reach the other nodes of such a cluster.
+    if all.iter().any(|(_, address)| !is_private(*address)) {
+        all.retain(|(_, address)| !is_private(*address));
+    }
+    all.extend(named.iter().filter_map(|it| Some((cluster.node_named(&it.node)?, it.address))));
+    all
+}
+
+/// Returns the addresses that a domain should have. A node in `settling` has just returned: it keeps an address, and gets no new one.
+pub fn wanted(
+    cluster: &Cluster,
+    domain: &Domain,
+    unreachable: &BTreeSet<NodeId>,
+    settling: &BTreeSet<NodeId>,
+) -> BTreeSet<IpAddr> {
+    let mut up = candidates(cluster, &domain.settings);
+    up.retain(|(node, _)| !unreachable.contains(&node.facts.id));
+    let is_ready = |(node, address): &&(&Node, IpAddr)| {
+        !node.drains && (!settling.contains(&node.facts.id) || domain.published.contains(address))
+    };
+    let ready: BTreeSet<IpAddr> = up.iter().filter(is_ready).map(|(_, address)| *address).collect();
+    let all_up = up.iter().map(|(_, address)| *address).collect();
+    [ready, all_up, domain.published.clone()].into_iter().find(|set| !set.is_empty()).unwrap_or_default()
+}
+
+/// Lists the domains whose clients may still be sent to a drained node, although another node could serve them.
+pub fn leading_to<'a>(
+    cluster: &'a Cluster,
+    down: &BTreeSet<NodeId>,
+    node: NodeId,
+    now: Timestamp,
+) -> Vec<&'a str> {
+    let leads_there = |domain: &Domain| {
+        let all = candidates(cluster, &domain.settings);
+        let mut own = all.iter().filter(|(it, _)| it.facts.id == node).peekable();
+        let has_other =
+            all.iter().any(|(it, _)| it.facts.id != node && !it.drains && !down.contains(&it.facts.id));
+        let expires_at = domain.withdrawn_at.after(Duration::from_secs(domain.settings.ttl_seconds.into()));
+        has_other
+            && own.peek().is_some()
+            && (now < expires_at || own.any(|(_, address)| domain.published.contains(address)))
+    };
+    cluster.domains.iter().filter(|(_, domain)| leads_there(domain)).map(|(name, _)| name.as_str()).collect()
+}
+
+fn is_private(address: IpAddr) -> bool {
+    match address {
+        // 100.64.0.0/10 is for carrier-grade NAT (RFC 6598), and Tailscale uses it.
+        IpAddr::V4(it) => it.is_private() || it.is_link_local() || matches!(it.octets(), [100, 64..128, ..]),
+        IpAddr::V6(it) => it.is_unique_local() || it.is_unicast_link_local(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mill_model::domain::NodeAddress;
+
+    use super::*;
+    use crate::leader::tests::World;
+
+    fn cluster(addresses: [&str; 3]) -> Cluster {
+        let mut world = World::new();
+        world.join(2, 1024, &[]);
+        world.join(3, 1024, &[]);
+        for (id, address) in (1..).zip(addresses) {
+            world.cluster.nodes[&NodeId(id)].facts.advertise = address.parse().unwrap();
+        }
+        world.cluster
+    }
+
+    fn domain() -> Domain {
+        let settings = DomainSettings { ttl_seconds: 60, node_addresses: [].into() };
+        Domain { settings, published: [].into(), withdrawn_at: Timestamp(0), failure: None }
+    }
+
+    fn addresses(cluster: &Cluster, domain: &Domain, unreachable: &[u64], settling: &[u64]) -> String {
+        let ids = |ids: &[u64]| ids.iter().copied().map(NodeId).collect();
+        let all = wanted(cluster, domain, &ids(unreachable), &ids(settling));
+        all.iter().map(IpAddr::to_string).collect::<Vec<_>>().join(" ")
+    }
+
+    #[test]
+    fn records_follow_the_serving_nodes_and_are_never_empty() {
+        let mut cluster = cluster(["192.0.2.1", "192.0.2.2", "10.0.0.3"]);
+        let mut domain = domain();
+        assert_eq!(addresses(&cluster, &domain, &[], &[]), "192.0.2.1 192.0.2.2");
+        assert_eq!(addresses(&cluster, &domain, &[], &[2]), "192.0.2.1");
+
+        domain.published = ["192.0.2.2".parse().unwrap()].into();
+        assert_eq!(addresses(&cluster, &domain, &[1], &[2]), "192.0.2.2");
+        assert_eq!(addresses(&cluster, &domain, &[1, 2], &[]), "192.0.2.2");
+        cluster.nodes[&NodeId(1)].drains = true;
+        assert_eq!(addresses(&cluster, &domain, &[], &[]), "192.0.2.2");
+        assert_eq!(addresses(&cluster, &domain, &[2], &[]), "192.0.2.1");
+
+        let node = cluster.nodes[&NodeId(3)].facts.name.clone();
+        domain.settings.node_addresses =
+            [NodeAddress { node, address: "2001:db8::3".parse().unwrap() }].into();
+        assert_eq!(addresses(&cluster, &domain, &[], &[]), "192.0.2.2 2001:db8::3");
+    }
+
+    #[test]
+    fn reboot_waits_for_the_withdrawal_and_one_ttl() {
+        let mut cluster = cluster(["10.0.0.1", "10.0.0.2", "10.0.0.3"]);
+        let published = ["10.0.0.2".parse().unwrap()].into();
+        cluster.domains.insert("a.test".to_owned(), Domain { published, ..domain() });
+        let waits = |node, down: &[u64], seconds: u64| {
+            let down = down.iter().copied().map(NodeId).collect();
+            !leading_to(&cluster, &down, NodeId(node), Timestamp(seconds * 1000)).is_empty()
+        };
+        assert_eq!(
+            [waits(1, &[], 59), waits(1, &[], 60), waits(2, &[], 60), waits(2, &[1, 3], 0)],
+            [true, false, true, false]
+        );
+    }
+}

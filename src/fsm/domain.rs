@@ -1,0 +1,65 @@
+//! Records the host names whose A and AAAA records the leader keeps, and the addresses that it has published for them.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use mill_model::Timestamp;
+use mill_model::domain::{DOMAINS_MAX, DomainSettings};
+use mill_model::route::wildcard_above;
+
+use crate::command::ApplyResult;
+use crate::{Cluster, CommandOutput, Rejected};
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Domain {
+    pub settings: DomainSettings,
+    /// Empty until the provider has accepted the records of these settings.
+    pub published: BTreeSet<IpAddr>,
+    /// The last time at which an address was taken out.
+    pub withdrawn_at: Timestamp,
+    /// The cause of the last update's failure.
+    pub failure: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum DomainChange {
+    Set(DomainSettings),
+    /// The records stay as they are.
+    Remove,
+    Published(BTreeSet<IpAddr>),
+    Failed(String),
+}
+
+impl Cluster {
+    /// Returns true if the cluster keeps the records that a host's clients get.
+    pub fn keeps_records_of(&self, host: &str) -> bool {
+        self.domains.contains_key(host)
+            || wildcard_above(host).is_some_and(|it| self.domains.contains_key(&it))
+    }
+
+    pub(crate) fn change_domain(&mut self, name: String, change: DomainChange) -> ApplyResult {
+        let now = self.time;
+        match (change, self.domains.get_mut(&name)) {
+            (DomainChange::Set(settings), _) => {
+                let new = Domain { settings, published: BTreeSet::new(), withdrawn_at: now, failure: None };
+                self.domains.insert(name, new);
+                if self.domains.len() > DOMAINS_MAX {
+                    return Err(Rejected::TooManyDomains);
+                }
+            }
+            (DomainChange::Remove, _) => {
+                self.domains.remove(&name);
+            }
+            (DomainChange::Published(addresses), Some(domain)) => {
+                if !domain.published.is_subset(&addresses) {
+                    domain.withdrawn_at = now;
+                }
+                domain.published = addresses;
+                domain.failure = None;
+            }
+            (DomainChange::Failed(reason), Some(domain)) => domain.failure = Some(reason),
+            (DomainChange::Published(_) | DomainChange::Failed(_), None) => {}
+        }
+        Ok(CommandOutput::Plain)
+    }
+}
