@@ -64,6 +64,7 @@ impl Observer {
             outages,
             role,
             halted,
+            voters: self.published.voters.borrow().clone(),
             revert: *self.published.revert.borrow(),
             trouble,
             jump,

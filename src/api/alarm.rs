@@ -9,6 +9,11 @@ const PUBLIC_DATABASE: Advice = Advice::mend(
     "close it with `mill up --close-port SERVICE:PORT`, or confirm it with `--open-port SERVICE:PORT`",
 );
 
+const AVAILABILITY: Advice = Advice::mend(
+    "the project requires high availability, but the failure of one more node would stop it",
+    "bring back or replace the nodes that are down; `mill status --availability` lists each cause with its remedy",
+);
+
 const CLOCK_SET: Advice = Advice::mend(
     "deadlines and failure detection aren't affected; expiry and retention use the new time, but never move backwards",
     "check with `timedatectl` that time synchronization is on; the warning clears after a day",
@@ -137,11 +142,13 @@ pub enum Alarm {
     Restored,
     /// The records of a domain can't be updated.
     Domain,
+    /// A project doesn't meet its `availability`.
+    Availability,
     /// A project is between Docker and Mill, and may be offline.
     AdoptionUnfinished,
 }
 
-mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, StoreBackup, Store, StoreDirectory, Verification, Apart, Runtime, VolumeFull, VolumeCritical, VolumeMissing, VolumeDamaged, VolumeSetAside, VolumeWaits, VolumeStuck, Standby, VolumeUnconfirmed, VolumeDiverged, FileServer, Sealed, DiskFilling, DiskFull, PasswordExpires, ClockSet, Notification, Shipping, PublicDatabase, ContainerPaths, NetworkOverlap, TokenExpires, CaExpires, AppArmor, JobStuck, DockerTwin, Domain, Restored, AdoptionUnfinished);
+mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, StoreBackup, Store, StoreDirectory, Verification, Apart, Runtime, VolumeFull, VolumeCritical, VolumeMissing, VolumeDamaged, VolumeSetAside, VolumeWaits, VolumeStuck, Standby, VolumeUnconfirmed, VolumeDiverged, FileServer, Sealed, DiskFilling, DiskFull, PasswordExpires, ClockSet, Notification, Shipping, PublicDatabase, ContainerPaths, NetworkOverlap, TokenExpires, CaExpires, AppArmor, JobStuck, DockerTwin, Availability, Domain, Restored, AdoptionUnfinished);
 
 impl Alarm {
     pub const fn as_str(self) -> &'static str {
@@ -184,6 +191,7 @@ impl Alarm {
             Self::AdoptionUnfinished => "a switch between Docker and Mill isn't finished",
             Self::Restored => "a node was restored to an earlier state",
             Self::Domain => "DNS records can't be updated",
+            Self::Availability => "high availability is lost",
             Self::JobStuck => "a cron job doesn't end",
             Self::ContainerPaths => "a path of the container network is blocked",
             Self::NetworkOverlap => "two networks overlap",
@@ -229,6 +237,7 @@ impl Alarm {
             Self::AppArmor => "apparmor",
             Self::Restored => "restored",
             Self::Domain => "domain",
+            Self::Availability => "availability",
             Self::JobStuck => "job_stuck",
             Self::DockerTwin => "docker_twin",
             Self::AdoptionUnfinished => "adoption_unfinished",
@@ -317,6 +326,7 @@ impl Alarm {
             Self::AppArmor => APPARMOR,
             Self::Restored => crate::recovery::RESTORED,
             Self::Domain => crate::domains::NOT_UPDATED,
+            Self::Availability => AVAILABILITY,
             Self::JobStuck => crate::tasks::JOB_STUCK,
             Self::DockerTwin => crate::adoption::DOCKER_TWIN,
             Self::AdoptionUnfinished => crate::adoption::UNFINISHED,

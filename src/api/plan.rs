@@ -45,6 +45,9 @@ pub struct Plan {
     /// Volumes with a backup schedule whose services get another image from a registry. The client backs them up first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub back_up_first: Vec<VolumeName>,
+    /// The effect of a node's failure after the deploy. Absent on a single node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub availability: Option<mill_model::availability::Verdict>,
 }
 
 impl Plan {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use mill_model::NodeName;
+use mill_model::availability::Verdict;
 use mill_model::problem::Problem;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -54,6 +55,9 @@ pub struct Status {
     /// Facts that aren't failures but may need a decision, such as volumes without a backup.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
+    /// The effect of a node's failure on each project. Empty on a single node.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub availability: Vec<Verdict>,
 }
 
 /// All that is wrong in the cluster.

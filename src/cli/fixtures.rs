@@ -259,6 +259,7 @@ pub(crate) fn deploy(action: Action) -> Deploy {
 
 pub(crate) fn status() -> Status {
     Status {
+        availability: vec![],
         node: "node-1".parse().unwrap(),
         version: "0.1.0".into(),
         leader: Some("node-1".parse().unwrap()),
@@ -378,6 +379,7 @@ pub(crate) fn plan() -> Plan {
     Plan {
         warnings: vec![],
         back_up_first: vec![],
+        availability: None,
         project: "shop".parse().unwrap(),
         current: Some(DeployId(13)),
         behind: Some(DeployId(14)),

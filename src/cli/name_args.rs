@@ -61,7 +61,7 @@ pub(crate) struct VolumeOrAll {
     #[arg(required_unless_present = "all")]
     volume: Option<VolumeArg>,
 
-    /// Bring back all volumes of a project
+    /// Select all volumes of a project
     #[arg(long, conflicts_with = "volume")]
     all: bool,
 

@@ -29,8 +29,8 @@ pub(crate) const KEYS: [&str; 7] =
     ["context", "project", "files", "variables", "domain", "publish-ports", "clean-task"];
 
 /// The keys of the top-level `x-mill`.
-pub(crate) const SETTINGS: [&str; 6] =
-    ["context", "environments", "network", "lifecycle", "docker-socket", "proxy-labels"];
+pub(crate) const SETTINGS: [&str; 7] =
+    ["context", "environments", "network", "lifecycle", "docker-socket", "proxy-labels", "availability"];
 
 /// An environment as the command line names it.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -58,6 +58,8 @@ pub(crate) enum Kind {
 pub(crate) struct Service {
     pub(crate) replicas: Spanned<u32>,
     pub(crate) per_node: bool,
+    pub(crate) availability: Option<mill_model::availability::Availability>,
+    pub(crate) disposable: Vec<Spanned<String>>,
     pub(crate) may_end: bool,
     pub(crate) keeps_image_volumes: bool,
     pub(crate) health: Option<Health>,

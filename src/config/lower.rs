@@ -31,6 +31,8 @@ pub(crate) fn project(project: &Project) -> Result<ProjectSpec, ErrorGuaranteed>
                 routes: service.routes.iter().map(|route| route.value.clone()).collect(),
                 listen: values(&service.listen),
                 allow: values(&service.allow),
+                availability: service.availability,
+                disposable: values(&service.disposable),
                 aliases: values(&service.aliases),
                 standbys: workload
                     .container

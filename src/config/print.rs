@@ -205,6 +205,8 @@ impl Page {
             self.line("allow", &format!("from={}", text(&callers.to_string())));
         }
         self.maybe("alias", (!service.aliases.is_empty()).then(|| texts(&service.aliases)));
+        self.maybe("availability", service.availability.map(|it| text(it.word())));
+        self.maybe("disposable", (!service.disposable.is_empty()).then(|| texts(&service.disposable)));
         self.mounts(container, &service.backups, &service.standbys);
         self.stop(container);
         self.update(service);

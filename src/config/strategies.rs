@@ -321,6 +321,8 @@ fn service() -> impl Strategy<Value = ServiceSpec> {
                 aliases: vec![],
                 backups: vec![],
                 standbys: vec![],
+                availability: None,
+                disposable: vec![],
                 may_end: false,
                 per_node: false,
             }

@@ -7,6 +7,7 @@ pub mod access;
 pub mod adoption;
 pub mod advice;
 pub mod alloc;
+pub mod availability;
 pub mod backup;
 pub mod basic_auth;
 pub mod builder;

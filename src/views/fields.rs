@@ -84,6 +84,8 @@ fn service(spec: &ServiceSpec) -> Fields {
     }
     fields.list("allow", spec.allow.iter().map(ToString::to_string));
     fields.list("alias", spec.aliases.iter().cloned());
+    fields.list("availability", spec.availability.iter().map(|it| it.word().to_owned()));
+    fields.list("disposable", spec.disposable.iter().cloned());
     for backup in &spec.backups {
         let zone = backup.time_zone.as_deref().unwrap_or("UTC");
         let pause = if backup.pause { "" } else { ", without a pause" };

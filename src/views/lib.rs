@@ -2,6 +2,7 @@
 
 mod adoptions;
 pub mod allocs;
+pub mod availability;
 pub mod backups;
 pub mod data_risks;
 pub mod deploys;
@@ -71,6 +72,7 @@ pub struct View<'a> {
     /// Reason why this node no longer applies the log. `None` if it does.
     pub halted: Option<Halt>,
     pub revert: Option<Revert>,
+    pub voters: BTreeSet<NodeId>,
     /// Reason why the log can't be read or written.
     pub trouble: Option<String>,
     /// The last time that its wall clock was set.

@@ -41,6 +41,7 @@ pub fn plan(
         behind: last.map(|deploy| deploy.id),
         services: planned.collect(),
         warnings: vec![],
+        availability: None,
         back_up_first: mill_control::backups::due_before(cluster, target),
     }
 }

@@ -28,6 +28,7 @@ pub fn status(view: &View<'_>, node: NodeName, version: &str, now: Timestamp) ->
         services: services::services(view),
         deploys: open.map(|deploy| deploys::deploy(view.cluster, deploy)).collect(),
         warnings,
+        availability: crate::availability::verdicts(view),
         notes: backups::notes(view.cluster, now),
     }
 }

@@ -29,6 +29,7 @@ pub(super) fn file(request: &Parts) -> Option<Response> {
         "/addresses.js" => (SCRIPT, include_str!("addresses.js")),
         "/api.js" => (SCRIPT, include_str!("api.js")),
         "/app.js" => (SCRIPT, include_str!("app.js")),
+        "/availability.js" => (SCRIPT, include_str!("availability.js")),
         "/crashes.js" => (SCRIPT, include_str!("crashes.js")),
         "/deploys.js" => (SCRIPT, include_str!("deploys.js")),
         "/dom.js" => (SCRIPT, include_str!("dom.js")),

@@ -288,13 +288,14 @@ fn target(
                     (!is_granted(node)).then(|| "lacks a label that the token requires".to_owned())
                 })
             };
-            let preferred = earlier_nodes(cluster, id).filter(|_| matches!(kind, Kind::Restore { .. }));
+            let preferred =
+                earlier_nodes(cluster, id).filter(|_| matches!(kind, Kind::Restore { .. } | Kind::Import));
             choose_preferring(cluster, &down, (id, volumes), preferred, veto)
         }
     }
 }
 
-/// Lists the nodes for a volume that returns: the one that had it, to which its service may be pinned, and those with the
+/// Lists the nodes for a volume that is restored or imported: the one that had it, to which its service may be pinned, and those with the
 /// project's other data.
 fn earlier_nodes<'a>(cluster: &'a Cluster, id: &'a VolumeId) -> impl Iterator<Item = NodeId> {
     let others = cluster.volumes.iter().filter(|(other, it)| other.project == id.project && !it.is_deleted);

@@ -31,7 +31,7 @@ async fn waiting(state: PrefetchState) -> (TestApi, DeployId) {
     world.deploy(&project("shop", vec![stop_first("web:1")], vec![]));
     world.fetched = vec![("web:2".to_owned(), state)];
     let id = world.begin(&project("shop", vec![stop_first("web:2")], vec![]), DeployKind::Deploy);
-    let room = TestApi::new(world).await;
+    let room = Box::pin(TestApi::new(world)).await;
     room.settle();
     (room, id)
 }

@@ -34,7 +34,7 @@ fn refused(body: &str) -> ApiError {
 async fn shop() -> TestApi {
     let mut world = World::new();
     world.deploy(&project("shop", vec![service("web", "web:1", 1)], vec![]));
-    TestApi::new(world).await
+    Box::pin(TestApi::new(world)).await
 }
 
 const RESTART: &str = "/v1/projects/shop/services/web/restart";

@@ -71,6 +71,8 @@ pub(crate) fn service(name: &str, image: &str, replicas: u32) -> ServiceSpec {
         aliases: vec![],
         backups: vec![],
         standbys: vec![],
+        availability: None,
+        disposable: vec![],
         may_end: false,
         per_node: false,
     }

@@ -10,7 +10,7 @@ use mill_api::status::Status;
 use crate::connection::ConnectionArgs;
 use crate::error::CliError;
 use crate::invocation::Invocation;
-use crate::render;
+use crate::render::{self, availability};
 use crate::ui::{Colour, Terminal, Ui, age, count, printable};
 
 const SMALL_TERMINAL_ROWS: usize = 24;
@@ -23,14 +23,25 @@ const TABLE_COLUMNS: usize = 100;
 /// On a terminal, the tables are shortened. `mill nodes` and `mill services` have all columns.
 #[derive(Debug, Args)]
 pub(crate) struct StatusArgs {
+    /// Show only what the failure of each node would stop, and what to change
+    #[arg(long)]
+    availability: bool,
+
     #[command(flatten)]
     pub(crate) reach: ConnectionArgs,
 }
 
-pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation) -> Result<(), CliError> {
+pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &StatusArgs) -> Result<(), CliError> {
     let api = &invocation.api()?;
     let status = api.status().await?;
     invocation.connection().learn(&status.nodes);
+    if args.availability {
+        let none =
+            "nothing to judge: no project runs, or the cluster has one node, on which all of them depend";
+        return ui.list(&status.availability, none, |all, terminal| {
+            all.iter().map(|verdict| availability::in_full(verdict, terminal)).collect()
+        });
+    }
     ui.answer_with_hints(&status, render)
 }
 
@@ -42,6 +53,7 @@ fn render(status: &Status, terminal: &Terminal) -> String {
     for note in &status.notes {
         let _ = writeln!(text, "{} {note}", terminal.paint(Colour::Yellow, "note:"));
     }
+    text += &availability::in_short(&status.availability, terminal);
     for deploy in &status.deploys {
         let (project, id) = (&deploy.project, deploy.id);
         let since = age(deploy.started_at, terminal.now);

@@ -2,6 +2,7 @@
 
 pub(crate) mod actors;
 pub(crate) mod allocs;
+pub(crate) mod availability;
 pub(crate) mod events;
 pub(crate) mod history;
 pub(crate) mod inspect;

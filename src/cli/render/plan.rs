@@ -22,6 +22,7 @@ pub(crate) fn render(plan: &Plan, terminal: &Terminal) -> String {
     for service in &plan.services {
         write_service(&mut text, service, width, terminal);
     }
+    text.extend(plan.availability.iter().map(|verdict| super::availability::in_full(verdict, terminal)));
     text
 }
 

@@ -57,6 +57,7 @@ impl Converter<'_> {
                 .because("its ports would clash with those of its original");
             self.error(problem.hint("write `network_mode: !reset null` in one of the environment's `files`"));
         }
+        workload.lines.retain(|line| line.name != "availability");
         for line in &mut workload.lines {
             match line.name.as_str() {
                 "route" => line.values.iter_mut().for_each(|host| self.rename_host(name, host)),

@@ -28,6 +28,9 @@ impl Converter<'_> {
             );
             self.error(problem.hint("write `x-mill: {route: shop.example.com}`"));
         }
+        if let Some(node) = self.model.tree.get("x-mill.availability").filter(|_| !workload.is_task) {
+            workload.add(Line::new("availability", node.span).value(text(node.text())));
+        }
         for (name, node) in workload.service.entries("x-mill") {
             match (name, known.iter().find(|field| field.name == name)) {
                 ("task", _) if flag(node.text()).is_some() => {}

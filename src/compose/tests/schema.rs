@@ -10,7 +10,12 @@ use crate::environment::{KEYS, SETTINGS};
 use crate::keys::{self, Rule, Shape};
 
 /// The keys that have no row in a table, with their descriptions and usual values.
-const OWN_KEYS: [(&str, &str, &[&str]); 14] = [
+const OWN_KEYS: [(&str, &str, &[&str]); 15] = [
+    (
+        "availability",
+        "With `high`, all services must survive the failure of any one node.",
+        &["normal", "high"],
+    ),
     ("clean-task", "A service that cleans copied data before the others start.", &[]),
     ("context", "The cluster to deploy to, as `mill context list` names it.", &[]),
     (

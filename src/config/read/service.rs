@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use mill_model::availability::Availability;
 use mill_model::limits;
 use mill_model::names::{ProjectName, WorkloadName};
 use mill_model::spec::{UpdateOrder, defaults};
@@ -10,9 +11,10 @@ use super::container::{self, choice};
 use super::fields::{Field, Fields};
 use super::values::{self, texts};
 use super::{head, health, implied_ports, reach, route};
+use crate::code::Code;
 use crate::draft::{DependencyConditions, Kind, Service, Update, Workload};
 use crate::kdl::{Entry, Value};
-use crate::raw_diagnostic::DiagnosticSink;
+use crate::raw_diagnostic::{DiagnosticSink, RawDiagnostic};
 use crate::reference::SERVICE;
 use crate::span::Spanned;
 use crate::value::{host, name};
@@ -56,6 +58,11 @@ pub(super) fn read(
             .collect(),
         allow: reach::allow(&fields, project, out),
         aliases: aliases(&fields, out),
+        availability: fields.one("availability").and_then(|field| {
+            let words = [Availability::Normal, Availability::High].map(|it| (it.word(), it));
+            Some(choice(field, &words, out).ok()?.value)
+        }),
+        disposable: disposable(&fields, out),
         update: fields
             .one("update")
             .map_or_else(|| default_update(&fields), |field| update(field, &fields, out)),
@@ -116,6 +123,16 @@ fn update(field: &Field<'_>, fields: &Fields<'_>, out: &mut DiagnosticSink) -> U
     update.promote_after =
         inner.one("promote-after").and_then(|f| values::duration(f, DEADLINE_MIN, out).ok());
     update
+}
+
+fn disposable(fields: &Fields<'_>, out: &mut DiagnosticSink) -> Vec<Spanned<String>> {
+    let paths: Vec<Spanned<String>> = fields.all("disposable").flat_map(|field| texts(field, out)).collect();
+    for path in paths.iter().filter(|path| !path.value.starts_with('/')) {
+        let problem =
+            RawDiagnostic::new(Code::WrongType, path.span, "`disposable` takes paths in the container");
+        out.error(problem.hint("write the path at which the volume is mounted, such as `/data`"));
+    }
+    paths
 }
 
 fn aliases(fields: &Fields<'_>, out: &mut DiagnosticSink) -> Vec<Spanned<String>> {

@@ -5,9 +5,11 @@
 //! again to it. Its caller proposes the
 //! commands and asks again once they are applied; a command that is rejected meanwhile is decided anew.
 
+pub mod availability;
 mod deletions;
 mod deploys;
 pub mod disks;
+mod disposable;
 mod fetches;
 mod forecast;
 mod handover;
@@ -174,6 +176,7 @@ pub fn decide(facts: &LeaderInput<'_>, random: &mut dyn FnMut() -> u64) -> Decis
     schedules::start_due(facts, &mut placing, &mut decision);
     spawns::place(facts, &mut placing, &mut decision);
     disks::advance(facts, &idle, &mut decision);
+    disposable::discard_lost(facts, &idle, &mut decision);
     transfers::advance(facts, &idle, &mut decision);
     standbys::advance(facts, &idle, &mut decision);
     rebalance::advance(facts, &idle, &mut decision);

@@ -154,7 +154,11 @@ fn missing_owner(cluster: &Cluster, node: NodeId, wanted: PlacementRequest<'_>) 
 }
 
 /// Finds an alloc that binds one of a container's host ports on a node.
-fn host_port_clash(cluster: &Cluster, node: NodeId, container: &ContainerSpec) -> Option<NodeMismatch> {
+pub(super) fn host_port_clash(
+    cluster: &Cluster,
+    node: NodeId,
+    container: &ContainerSpec,
+) -> Option<NodeMismatch> {
     let wanted = container.host_ports();
     wanted.first()?;
     let is_wanted =

@@ -87,7 +87,15 @@ impl StandbyRequest<'_> {
             return can_take_over(cluster, down, group, node).map(|()| node);
         }
         check_directories(cluster, group)?;
-        choose_node(cluster, down, group, |node| pass_over(node == self.home))
+        // The project's data stays together after a failover.
+        let mut others =
+            cluster.volumes.iter().filter(|(id, it)| id.project == *self.project && it.node == self.home);
+        let beside =
+            others.find_map(|(id, it)| it.standby.as_ref().filter(|_| !self.volumes.contains_key(&id.name)));
+        match beside.map(|standby| standby.node) {
+            Some(node) if can_take_over(cluster, down, group, node).is_ok() => Ok(node),
+            _ => choose_node(cluster, down, group, |node| pass_over(node == self.home)),
+        }
     }
 
     fn suits(&self, facts: &LeaderInput<'_>, standby: &Standby) -> bool {

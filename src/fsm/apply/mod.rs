@@ -10,6 +10,7 @@ mod cloud;
 mod container_network;
 mod deploys;
 mod directories;
+mod disposable;
 mod due_tasks;
 mod images;
 mod join_uses;

@@ -34,6 +34,7 @@ impl Cluster {
             DataCommand::AssignVolume(id, place) => {
                 self.assign_volume(&id, place).map(|()| CommandOutput::Plain)
             }
+            DataCommand::Discard(ids) => self.discard_volumes(&ids),
             DataCommand::BeginEpoch { term, previous_end } => Ok(self.begin_epoch(term, previous_end)),
             DataCommand::Cloud(command) => self.run_cloud_command(command),
             DataCommand::SetStore(store) => self.set_store(store.map(|store| *store)),

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use mill_model::availability::Availability;
 use mill_model::names::PortName;
 use mill_model::route::{HeaderRule, NodePort, PublishedPort, RateLimit, Redirect, RouteRules};
 use mill_model::spec::{
@@ -143,6 +144,8 @@ pub(super) fn everything() -> Arc<ProjectSpec> {
         aliases: vec!["app_db".to_owned()],
         backups: vec![backup()],
         standbys: vec![standby()],
+        availability: Some(if number == 0 { Availability::Normal } else { Availability::High }),
+        disposable: vec!["/cache".to_owned()],
     };
     let services = probes().into_iter().enumerate().map(service).collect();
     let task = TaskSpec {

@@ -24,6 +24,8 @@ pub fn service_hash(spec: &ServiceSpec) -> SpecHash {
         aliases: vec![],
         backups: vec![],
         standbys: vec![],
+        is_highly_available: None,
+        disposable: vec![],
         ..spec.wire()
     };
     digest("service", &message.encode_to_vec())

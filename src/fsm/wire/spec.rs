@@ -1,5 +1,6 @@
 //! Encodes and decodes the specs of services and tasks.
 
+use mill_model::availability::Availability;
 use mill_model::ports::{Port, Protocol};
 use mill_model::spec::{
     ContainerOptions, ContainerSpec, EnvVar, HealthCheck, OnFailure, OneOff, Overlap, Place, Probe,
@@ -52,6 +53,8 @@ impl Wire for ServiceSpec {
             allow: self.allow.iter().map(ToString::to_string).collect(),
             aliases: self.aliases.clone(),
             backups: self.backups.iter().map(Wire::wire).collect(),
+            is_highly_available: self.availability.map(|it| it == Availability::High),
+            disposable: self.disposable.clone(),
             standbys: self.standbys.iter().map(Wire::wire).collect(),
             update: Some(self.update.wire()),
             depends_on: self.depends_on.iter().map(ToString::to_string).collect(),
@@ -76,6 +79,10 @@ pub(super) fn service(message: pb::ServiceSpec) -> Result<ServiceSpec, Malformed
         allow: texts(&message.allow, "allow")?,
         aliases: message.aliases,
         backups: each(message.backups, super::volume::read_policy)?,
+        availability: message
+            .is_highly_available
+            .map(|high| if high { Availability::High } else { Availability::Normal }),
+        disposable: message.disposable,
         standbys: each(message.standbys, super::standby::policy)?,
         update: update(&required(message.update, "update")?)?,
         depends_on: texts(&message.depends_on, "depends_on")?,

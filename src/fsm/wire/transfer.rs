@@ -46,6 +46,9 @@ impl Wire for DataCommand {
                 slot: place.slot,
                 path: place.path.clone(),
             }),
+            Self::Discard(ids) => {
+                Kind::Discard(pb::DiscardVolumes { volumes: ids.iter().map(ToString::to_string).collect() })
+            }
             Self::BeginEpoch { term, previous_end } => {
                 Kind::BeginEpoch(pb::BeginEpoch { term: term.0, previous_end_ms: previous_end.0 })
             }
@@ -90,6 +93,7 @@ pub(super) fn command(message: pb::DataCommand) -> Result<DataCommand, Malformed
             text(&volume, "volume")?,
             ReplicaPath { service: text(&service, "service name")?, slot, path },
         ),
+        Kind::Discard(message) => DataCommand::Discard(super::read::texts(&message.volumes, "volume")?),
         Kind::BeginEpoch(pb::BeginEpoch { term, previous_end_ms }) => {
             DataCommand::BeginEpoch { term: mill_model::Term(term), previous_end: time(previous_end_ms) }
         }

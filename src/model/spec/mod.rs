@@ -27,7 +27,10 @@ pub use self::options::{
     ContainerOptions, DeviceRequest, HOST_GATEWAY, Hook, MountAccess, NodeMount, PRIVATE_PATHS, Propagation,
     ULIMITS, Ulimit, paths_overlap,
 };
-pub use self::volumes::{AnonymousVolume, BackupPolicy, StandbyPolicy, VolumeKind, VolumeMount, VolumeUser};
+pub use self::volumes::{
+    AnonymousVolume, BackupPolicy, StandbyPolicy, VolumeKind, VolumeMount, VolumeUser, is_disposable,
+};
+use crate::availability::Availability;
 use crate::image::ImageRef;
 use crate::isolation::Callers;
 use crate::names::{NodeName, ProjectName, WorkloadName};
@@ -84,6 +87,12 @@ pub struct ServiceSpec {
     /// Standby copies of its persistent volumes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub standbys: Vec<StandbyPolicy>,
+    /// Absent if the config doesn't say. That is `normal`, but can't replace `high`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub availability: Option<Availability>,
+    /// Paths in the container whose volumes start empty on another node after their node has failed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub disposable: Vec<String>,
     /// Settings for replacing an old version by a new one.
     pub update: Update,
     /// Workloads that must be healthy, or have succeeded, before this one is started in a deploy.
@@ -327,6 +336,14 @@ impl ServiceSpec {
         !self.routes.is_empty() || self.listen.iter().any(|port| !port.loopback)
     }
 
+    pub fn requires_high_availability(&self) -> bool {
+        self.availability == Some(Availability::High)
+    }
+
+    pub fn is_disposable(&self, path: &str) -> bool {
+        self.disposable.iter().any(|own| std::path::Path::new(own) == std::path::Path::new(path))
+    }
+
     /// Returns true if an update stops a replica before it starts the successor.
     pub fn stops_first(&self) -> bool {
         self.update.order == UpdateOrder::StopFirst || self.container.has_anonymous_volumes()
@@ -357,6 +374,8 @@ impl ServiceSpec {
             aliases: vec![],
             backups: vec![],
             standbys: vec![],
+            availability: None,
+            disposable: vec![],
             may_end: false,
             per_node: false,
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::{ContainerSpec, Place, ProjectSpec, is_default};
+use super::{ContainerSpec, Place, ProjectSpec, ServiceSpec, is_default};
 use crate::names::{NodeName, VolumeName, WorkloadName};
 use crate::resources::Bytes;
 use crate::time::human;
@@ -189,6 +189,15 @@ impl ProjectSpec {
     }
 }
 
+/// Returns true if a named volume is mounted, and each of these services that mounts it declares it disposable.
+pub fn is_disposable<'a>(services: impl Iterator<Item = &'a ServiceSpec>, volume: &VolumeName) -> bool {
+    let mounts =
+        services.flat_map(|service| service.container.persistent_volumes().map(move |it| (service, it)));
+    let mut mounts = mounts.filter(|(_, mount)| mount.name == *volume).peekable();
+    mounts.peek().is_some()
+        && mounts.all(|(service, mount)| !mount.cloud && service.is_disposable(&mount.path))
+}
+
 impl<'a> VolumeUser<'a> {
     pub fn shared_volumes(self) -> impl Iterator<Item = &'a VolumeName> {
         self.container.persistent_volumes().filter(|volume| volume.shared).map(|volume| &volume.name)
@@ -208,7 +217,6 @@ fn read_size<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Bytes>, D::Err
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ServiceSpec;
 
     #[test]
     fn chain_of_shared_volumes_makes_one_group() {

@@ -96,12 +96,13 @@ impl DeployIntent {
             refuse_risks(project, mill_views::data_risks::of(cluster, target, &self.unchanged_files))?;
             base_revision = Some(cluster.revision(project));
         }
+        let target = super::availability::check(server, caller, cluster, self)?;
         let commit = self.commit.clone().map(Commit::shortened);
         let commit = commit.or_else(|| inherited_commit(cluster, project, &self.kind));
         let deploy = NewDeploy {
             project: project.clone(),
             kind: self.kind.clone(),
-            target: Arc::clone(target),
+            target,
             replace: self.replace,
             by: caller.name.clone(),
             // Nodes of earlier versions don't know it. Until all are upgraded only this node checks whose the hosts are.

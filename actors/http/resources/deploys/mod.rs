@@ -3,6 +3,7 @@
 mod abstract_sockets;
 mod anonymous_volumes;
 pub(super) mod apply;
+mod availability;
 pub(super) mod begin;
 mod clean_task;
 mod databases;

@@ -45,7 +45,8 @@ async fn plan(Call { server, caller, .. }: Call, mut request: DeployRequest) -> 
     let cluster = server.cluster();
     let steps = cluster.preview(&wanted.target, wanted.kind, &wanted.kept);
     let plan = mill_views::plan::plan(&cluster, &server.down(), &wanted.target, &steps, &notes);
-    Ok(Plan { warnings, ..plan })
+    let availability = mill_views::availability::after_deploy(&server.view(&cluster), &wanted.target, &steps);
+    Ok(Plan { warnings, availability, ..plan })
 }
 
 async fn deploy(Call { server, caller, .. }: Call, mut request: DeployRequest) -> Answer<Deploy> {

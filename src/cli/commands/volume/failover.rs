@@ -3,25 +3,31 @@
 use std::time::Duration;
 
 use clap::Args;
-use mill_api::Api;
+use mill_api::nodes::NodeState;
 use mill_api::standbys::{CONFIRM, FAIL_OVER, FailoverPreview, PREVIEW};
-use mill_model::VolumeId;
+use mill_api::transfers::Transfer;
+use mill_api::volumes::Volume;
+use mill_api::{Api, ClientError};
+use mill_model::{NodeName, ProjectName, VolumeId};
 
 use crate::connection::ConnectionArgs;
 use crate::error::CliError;
+use crate::exit::Exit;
 use crate::invocation::Invocation;
-use crate::name_args::VolumeArg;
-use crate::ui::{Ui, duration};
+use crate::name_args::{VolumeOrAll, VolumeSelection};
+use crate::ui::{Ui, count, duration};
 use crate::volumes::transfer::{follow, names};
 
 /// Start a volume's services on its standby copy, after its node or its disk has failed
 ///
 /// Shows how much time is lost, and asks. Volumes that are synced together fail over together. If the old node returns,
 /// it stops the old containers and sets their data aside. While the node is up and has the data, use `mill volume move`, which loses nothing.
+///
+/// `--all` fails over every volume of a project whose node is down or whose data is missing.
 #[derive(Debug, Args)]
 pub(super) struct FailoverArgs {
-    /// The volume, as `PROJECT/NAME`, or as `NAME` in the project's directory
-    volume: VolumeArg,
+    #[command(flatten)]
+    volumes: VolumeOrAll,
 
     /// Skip the confirmation prompt
     #[arg(short, long)]
@@ -37,16 +43,80 @@ pub(super) async fn run(
     invocation: &Invocation,
     args: &FailoverArgs,
 ) -> Result<(), CliError> {
-    let id = &args.volume.resolve(invocation)?;
+    let id = &match args.volumes.resolve(invocation)? {
+        VolumeSelection::One(id) => id,
+        VolumeSelection::All(project) => return fail_over_project(ui, api, &project, args.yes).await,
+    };
     let preview = api.call(PREVIEW, id, &()).await?;
     explain(id, &preview).iter().try_for_each(|line| ui.say(line))?;
     ui.confirm(&format!("Fail over to {}?", preview.to), args.yes)?;
     let begun = api.call(FAIL_OVER, id, &()).await?;
     let done = follow(ui, api, id, begun).await?;
-    ui.answer(&done, |done, _| {
-        let verb = if done.volumes.len() == 1 { "is" } else { "are" };
-        format!("{} {verb} on {} now\n", names(done), done.to)
-    })
+    ui.answer(&done, |done, _| arrival(done))
+}
+
+/// Begins all failovers before it waits for one, so that an interruption leaves none out.
+async fn fail_over_project(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    project: &ProjectName,
+    yes: bool,
+) -> Result<(), CliError> {
+    let mut groups: Vec<(VolumeId, FailoverPreview)> = vec![];
+    let mut left = vec![];
+    for id in lost_volumes(api, project).await? {
+        if groups.iter().any(|(_, preview)| preview.volumes.contains(&id.name)) {
+            continue;
+        }
+        match api.call(PREVIEW, &id, &()).await {
+            Ok(preview) => groups.push((id, preview)),
+            Err(refused @ ClientError::Refused(_)) => left.push(CliError::from(refused).in_a_line()),
+            Err(error) => return Err(error.into()),
+        }
+    }
+
+    let mut done = vec![];
+    if !groups.is_empty() {
+        groups.iter().flat_map(|(id, preview)| explain(id, preview)).try_for_each(|line| ui.say(&line))?;
+        left.iter().try_for_each(|line| ui.say(&format!("warning: {line}")))?;
+        ui.confirm(&format!("Fail {project} over?"), yes)?;
+        let mut begun = vec![];
+        for (id, _) in &groups {
+            begun.push((id, api.call(FAIL_OVER, id, &()).await?));
+        }
+        for (id, transfer) in begun {
+            done.push(follow(ui, api, id, transfer).await?);
+        }
+        ui.answer(&done, |all, _| all.iter().map(arrival).collect())?;
+    }
+    if left.is_empty() {
+        return Ok(());
+    }
+    let error = CliError::new(Exit::Failed, format!("{project} still lacks {}", count(left.len(), "volume")));
+    Err(left
+        .into_iter()
+        .fold(error, CliError::because)
+        .hint("`mill volume failover VOLUME` names the remedy for each"))
+}
+
+/// Lists the volumes that the project mounts, and that their nodes can't provide. Cloud volumes move automatically.
+async fn lost_volumes(api: &Api, project: &ProjectName) -> Result<Vec<VolumeId>, CliError> {
+    let nodes = api.nodes().await?;
+    let is_up =
+        |name: &NodeName| nodes.iter().any(|node| node.name == *name && node.state != NodeState::Down);
+    let mut volumes = api.volumes().await?;
+    volumes.retain(|it| it.project == *project && !it.deleted && it.cloud.is_none() && it.used_by.is_some());
+    volumes.retain(|it| it.missing || it.node_removed || !is_up(&it.node));
+    if volumes.is_empty() {
+        return Err(CliError::new(Exit::Refused, format!("no volume of {project} needs a failover"))
+            .hint("`mill volume list` shows the volumes; `mill volume move` moves one whose node is up"));
+    }
+    Ok(volumes.iter().map(Volume::id).collect())
+}
+
+fn arrival(done: &Transfer) -> String {
+    let verb = if done.volumes.len() == 1 { "is" } else { "are" };
+    format!("{} {verb} on {} now\n", names(done), done.to)
 }
 
 pub(super) async fn confirm(ui: &mut Ui<'_>, api: &Api, id: &VolumeId, yes: bool) -> Result<(), CliError> {

@@ -230,7 +230,7 @@ fn deploy(kind: DeployKind, target: ProjectSpec) -> NewDeploy {
     NewDeploy::new(kind, Arc::new(target), "ann")
 }
 
-fn finish(author: &mut Author, project: &ProjectName) {
+pub(super) fn finish(author: &mut Author, project: &ProjectName) {
     let deploy = author.cluster.active_deploy(project).unwrap().id;
     author.writes(4, Command::AdvanceStep { deploy, name: name(0), state: StepState::Done, reason: None });
     author.writes(4, Command::EndDeploy(deploy));

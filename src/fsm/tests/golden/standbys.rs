@@ -32,6 +32,29 @@ pub(super) fn fails_over(author: &mut Author) {
     sync(author, &id, NodeId(1));
     author.writes(4, DataCommand::Standby(vec![id.clone()], StandbyStep::Remove).into());
     sync(author, &id, NodeId(1));
+    discards(author);
+}
+
+fn discards(author: &mut Author) {
+    let id: VolumeId = "cache/data".parse().unwrap();
+    let import = begin(author, &id, NodeId(1), TransferKind::Import);
+    let complete = TransferStep::Complete { paused_at: Some(author.cluster.time), bytes: Bytes(1) };
+    for step in [TransferStep::Copied(Bytes(1)), TransferStep::Pause, complete] {
+        author.writes(4, DataCommand::AdvanceTransfer(import, step).into());
+    }
+
+    let image: mill_model::ImageRef = format!("r.test/cache@sha256:{}", "c".repeat(64)).parse().unwrap();
+    let mut service = ServiceSpec::new(name(0), image.clone());
+    service.container.volumes =
+        vec![VolumeMount::new(id.name.clone(), "/data", VolumeKind::Persistent { size: None })];
+    service.disposable = vec!["/data".to_owned()];
+    let target = ProjectSpec { name: id.project.clone(), services: vec![service], tasks: vec![] };
+    author.writes(4, Command::BeginDeploy(NewDeploy::new(DeployKind::Deploy, Arc::new(target), "ann")));
+    projects::finish(author, &id.project);
+    author.writes(4, DataCommand::Discard(vec![id.clone()]).into());
+    assert!(!author.cluster.volumes.contains_key(&id));
+    author.writes(4, Command::HoldRegistryImage { image, node: NodeId(1), is_held: true });
+    assert_eq!(author.cluster.registry_copies.len(), 1);
 }
 
 fn report(author: &mut Author, id: &VolumeId, presence: Presence) {

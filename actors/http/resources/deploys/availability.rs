@@ -1,0 +1,109 @@
+//! Refuses a deploy that can't meet a requirement of high availability, or that drops one without saying so.
+
+use std::sync::Arc;
+
+use mill_api::{ApiError, Code};
+use mill_fsm::{Cluster, DeployKind};
+use mill_model::ProjectSpec;
+use mill_model::availability::FailureCause;
+use mill_model::spec::is_disposable;
+use mill_views::availability::broken_by;
+use mill_views::risks::last_spec;
+
+use super::apply::DeployIntent;
+use crate::caller::Caller;
+use crate::server::Server;
+
+/// Returns the target to deploy. A rollback keeps the present requirements, and is never refused for them.
+pub(super) fn check(
+    server: &Server,
+    caller: &Caller,
+    cluster: &Cluster,
+    wanted: &DeployIntent,
+) -> Result<Arc<ProjectSpec>, ApiError> {
+    let target = &wanted.target;
+    match wanted.kind {
+        DeployKind::Rollback { .. } => return Ok(with_present_requirements(cluster, target)),
+        DeployKind::Deploy | DeployKind::Up { .. } => {
+            refuse_silent_drop(cluster, target)?;
+            refuse_disposable_standby(target)?;
+        }
+        DeployKind::Scale { .. } => {}
+        _ => return Ok(Arc::clone(target)),
+    }
+
+    let steps = cluster.preview(target, wanted.kind.clone(), &wanted.kept);
+    let (own, others): (Vec<_>, Vec<_>) = broken_by(&server.view(cluster), target, &steps)
+        .into_iter()
+        .partition(|(project, _)| *project == target.name);
+    if !own.is_empty() {
+        let causes = || own.iter().map(|(_, cause)| cause);
+        let mut remedies: Vec<&str> = causes().map(|cause| cause.remedy.as_str()).collect();
+        remedies.dedup();
+        return Err(ApiError::new(
+            Code::Unplaceable,
+            format!("{} can't meet `availability: high`", target.name),
+        )
+        .because(causes().map(describe).collect::<Vec<_>>().join("; "))
+        .hint(format!("{}. `availability: normal` exempts a service", remedies.join(". "))));
+    }
+    let Some((project, _)) = others.first() else { return Ok(Arc::clone(target)) };
+    let project = if caller.role.sees(project) { project.as_str() } else { "another project" };
+    Err(ApiError::new(
+        Code::Unplaceable,
+        format!("{} would take the room that a failover needs", target.name),
+    )
+    .because(format!("{project} requires high availability, and would then stop if a node fails"))
+    .hint("add a node, or reserve less"))
+}
+
+/// An old checkout and a client of Mill 0.3 both leave the setting out.
+fn refuse_silent_drop(cluster: &Cluster, target: &ProjectSpec) -> Result<(), ApiError> {
+    let Some(last) = last_spec(cluster, &target.name) else { return Ok(()) };
+    let is_silent = target.services.iter().all(|service| service.availability.is_none());
+    let mut required = last.services.iter().filter(|service| service.requires_high_availability());
+    let is_dropped = |name| target.service(name).map_or(is_silent, |service| service.availability.is_none());
+    let Some(dropped) = required.find(|service| !target.services.is_empty() && is_dropped(&service.name))
+    else {
+        return Ok(());
+    };
+    Err(ApiError::new(Code::Conflict, format!("{} would no longer require high availability", target.name))
+        .because(format!("{} has `availability: high`, and this config doesn't set it", dropped.name))
+        .hint("check that your files have the key, and that your client is Mill 0.4 or later. To drop the requirement, deploy `availability: normal`"))
+}
+
+/// The service would start empty although a copy has its data.
+fn refuse_disposable_standby(target: &ProjectSpec) -> Result<(), ApiError> {
+    let mut copied =
+        target.services.iter().flat_map(|service| &service.standbys).map(|policy| &policy.volume);
+    let Some(volume) = copied.find(|volume| is_disposable(target.services.iter(), volume)) else {
+        return Ok(());
+    };
+    Err(ApiError::new(
+        Code::Conflict,
+        format!("the volume {volume} is both disposable and copied to a standby"),
+    )
+    .hint("remove `disposable` to keep its data after a failure, or `standby` to start empty"))
+}
+
+fn with_present_requirements(cluster: &Cluster, target: &Arc<ProjectSpec>) -> Arc<ProjectSpec> {
+    let mut target = Arc::clone(target);
+    for present in last_spec(cluster, &target.name).into_iter().flat_map(|spec| spec.services) {
+        if present.requires_high_availability()
+            && let Some(service) =
+                Arc::make_mut(&mut target).services.iter_mut().find(|it| it.name == present.name)
+        {
+            service.availability = present.availability;
+        }
+    }
+    target
+}
+
+fn describe(cause: &FailureCause) -> String {
+    let nodes: Vec<&str> = cause.nodes.iter().map(|node| node.as_str()).collect();
+    if nodes.is_empty() {
+        cause.reason.clone()
+    } else {
+        format!("if {} fails, {}", nodes.join(" or "), cause.reason)
+    }
+}

@@ -1,0 +1,61 @@
+//! Gives up the volumes that a config declares disposable, after their node is lost.
+
+use std::collections::BTreeMap;
+
+use mill_model::spec::is_disposable;
+use mill_model::{AllocId, Phase, VolumeId};
+
+use crate::alloc::StopReason;
+use crate::cluster::Cluster;
+use crate::command::{ApplyResult, CommandOutput};
+use crate::invariants::ChangedState;
+use crate::rejected::DataRefusal;
+use crate::transfer::{Leftover, LeftoverKind};
+
+impl Cluster {
+    /// Returns true if a volume may be replaced by an empty one. An open deploy must agree, because it may withdraw that.
+    pub fn is_disposable(&self, id: &VolumeId) -> bool {
+        let Some((volume, project)) = self.volumes.get(id).zip(self.projects.get(&id.project)) else {
+            return false;
+        };
+        let present = project.spec();
+        let coming = self.open_deploys(&id.project).map(|deploy| deploy.target.as_ref());
+        let is_local = volume.disk.is_none() && volume.directory.is_none() && !volume.is_deleted;
+        is_local
+            && [&present].into_iter().chain(coming).all(|spec| match &volume.owner {
+                Some(owner) => spec.service(&owner.service).is_some_and(|it| it.is_disposable(&owner.path)),
+                None => is_disposable(spec.services.iter(), &id.name),
+            })
+    }
+
+    pub(super) fn discard_volumes(&mut self, ids: &[VolumeId]) -> ApplyResult {
+        let mut lost = BTreeMap::new();
+        for id in ids {
+            self.check_no_transfer(id)?;
+            if !self.is_disposable(id)
+                || self.volume_users(id).any(|(user, _)| user.status.phase != Phase::Lost)
+            {
+                return Err(DataRefusal::Overtaken.into());
+            }
+            lost.extend(self.volume_users(id).map(|(user, _)| (user.id.clone(), user.clone())));
+        }
+
+        self.stop_allocs(&lost.keys().cloned().collect::<Vec<AllocId>>(), StopReason::Moved)?;
+        for user in lost.values() {
+            self.report_allocs(user.node, vec![self.fenced(user)], &mut ChangedState::default())?;
+        }
+        for id in ids {
+            self.drop_standby(id);
+            if let Some(old) = self.volumes.remove(id) {
+                let stamp = old.stamp();
+                self.leave_over(Leftover {
+                    volume: id.clone(),
+                    node: old.node,
+                    stamp,
+                    kind: LeftoverKind::Copy,
+                });
+            }
+        }
+        Ok(CommandOutput::Plain)
+    }
+}

@@ -1,0 +1,223 @@
+//! Says whether each project survives the failure of a node, and what to change if it doesn't.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use mill_api::plan::NodeRefusal;
+use mill_api::status::Alarm;
+use mill_control::leader::DownNodes;
+use mill_control::leader::availability::{Layout, Loss, Obstacle};
+use mill_fsm::{Cluster, Step};
+use mill_model::availability::{FailureCause, FailureOutcome, Verdict};
+use mill_model::limits::IMAGE_COPIES;
+use mill_model::route::ANY_HOST;
+use mill_model::spec::pinned_node;
+use mill_model::{NodeId, ProjectName, ProjectSpec, ServiceSpec, VolumeId};
+
+use crate::warnings::Warning;
+use crate::{View, node_name};
+
+/// Returns a verdict for each project that runs. A single node needs none, unless a project requires more.
+pub fn verdicts(view: &View<'_>) -> Vec<Verdict> {
+    let layout = Layout::new(view.cluster, &view.down);
+    let mut verdicts = judge(view.cluster, &layout, &layout.losses(&view.voters));
+    verdicts.retain(|verdict| verdict.required || view.cluster.nodes.len() > 1);
+    for verdict in &mut verdicts {
+        let own = layout.services().filter(|(project, _)| **project == verdict.project);
+        let images: BTreeSet<_> = own.flat_map(|(_, spec)| spec.container.images()).collect();
+        let has_copies = |image| (&view.cluster.holders_of(image) - &view.down).len() >= IMAGE_COPIES;
+        let lacking =
+            images.into_iter().filter(|image| image.pushed_repository().is_none() && !has_copies(image));
+        verdict.unknown.extend(lacking.map(|image| {
+            format!(
+                "two nodes don't hold {}/{} yet, so a failover needs its registry",
+                image.registry, image.repository
+            )
+        }));
+    }
+    verdicts
+}
+
+/// Returns the verdict on a project after a deploy. Nodes that are down count as up, so that an outage blocks no deploy.
+pub fn after_deploy(view: &View<'_>, target: &ProjectSpec, steps: &[Step]) -> Option<Verdict> {
+    let none = DownNodes::new();
+    let layout = Layout::new(view.cluster, &none).after_deploy(&view.down, target, steps);
+    let verdicts = judge(view.cluster, &layout, &layout.losses(&view.voters));
+    verdicts.into_iter().find(|it| it.project == target.name && (it.required || view.cluster.nodes.len() > 1))
+}
+
+/// Lists the requirements of high availability that a deploy would break: its own, and others' for lack of room.
+pub fn broken_by(view: &View<'_>, target: &ProjectSpec, steps: &[Step]) -> Vec<(ProjectName, FailureCause)> {
+    if !is_required(view.cluster) && !target.services.iter().any(ServiceSpec::requires_high_availability) {
+        return vec![];
+    }
+    let none = DownNodes::new();
+    let before = Layout::new(view.cluster, &none).losses(&view.voters);
+    let layout = Layout::new(view.cluster, &none).after_deploy(&view.down, target, steps);
+    let is_new = |loss: &Loss| {
+        loss.workload.project == target.name
+            || before.iter().all(|old| (&old.workload, old.node) != (&loss.workload, loss.node))
+    };
+    let mut losses = required_losses(&layout, &view.voters);
+    losses.retain(is_new);
+    let verdicts = judge(view.cluster, &layout, &losses).into_iter();
+    verdicts.flat_map(|it| it.causes.into_iter().map(move |cause| (it.project.clone(), cause))).collect()
+}
+
+/// One warning for each project that doesn't meet its requirement. A deploy passes through such states.
+pub(crate) fn warnings(view: &View<'_>) -> Vec<Warning> {
+    if !is_required(view.cluster) {
+        return vec![];
+    }
+    let layout = Layout::new(view.cluster, &view.down);
+    let mut losses = required_losses(&layout, &view.voters);
+    losses.retain(|loss| loss.node.is_some() && view.cluster.active_deploy(&loss.workload.project).is_none());
+    let warning = |verdict: Verdict| {
+        let detail = format!(": {}: {}", verdict.summary(), verdict.causes.first()?.reason);
+        Some(Warning::new(Alarm::Availability, &verdict.project, detail).in_project(&verdict.project))
+    };
+    judge(view.cluster, &layout, &losses).into_iter().filter_map(warning).collect()
+}
+
+fn is_required(cluster: &Cluster) -> bool {
+    let mut services = cluster.projects.values().flat_map(|project| project.services.values());
+    services.any(|service| service.spec.requires_high_availability())
+}
+
+fn required_losses(layout: &Layout<'_>, voters: &BTreeSet<NodeId>) -> Vec<Loss> {
+    let required = layout.services().filter(|(_, spec)| spec.requires_high_availability());
+    let required: BTreeSet<_> = required
+        .map(|(project, spec)| (project, spec.container.network_owner().unwrap_or(&spec.name)))
+        .collect();
+    let mut losses = layout.losses(voters);
+    losses.retain(|loss| required.contains(&(&loss.workload.project, &loss.workload.name)));
+    losses
+}
+
+fn judge(cluster: &Cluster, layout: &Layout<'_>, losses: &[Loss]) -> Vec<Verdict> {
+    let mut verdicts: BTreeMap<&ProjectName, Verdict> = BTreeMap::new();
+    for (project, spec) in layout.services() {
+        let verdict = verdicts.entry(project).or_insert_with(|| Verdict {
+            project: project.clone(),
+            required: false,
+            outcome: FailureOutcome::Survives,
+            causes: vec![],
+            unknown: vec![],
+        });
+        verdict.required |= spec.requires_high_availability();
+        for unknown in unknowns(cluster, spec) {
+            if !verdict.unknown.contains(&unknown) {
+                verdict.unknown.push(unknown);
+            }
+        }
+    }
+    for loss in losses {
+        let Some(verdict) = verdicts.get_mut(&loss.workload.project) else { continue };
+        let new = describe(cluster, loss);
+        verdict.outcome = verdict.outcome.max(new.outcome);
+        match verdict.causes.iter_mut().find(|known| known.reason == new.reason) {
+            Some(known) if new.nodes.iter().all(|node| known.nodes.contains(node)) => {}
+            Some(known) => known.nodes.extend(new.nodes),
+            None => {
+                let at = verdict.causes.partition_point(|known| known.outcome >= new.outcome);
+                verdict.causes.insert(at, new);
+            }
+        }
+    }
+    verdicts.into_values().collect()
+}
+
+fn describe(cluster: &Cluster, Loss { workload, node, obstacle }: &Loss) -> FailureCause {
+    let (project, service) = (&workload.project, &workload.name);
+    let disposable = |path| {
+        format!("if it may be lost, set `disposable: {path}` in the `x-mill` of each service that mounts it")
+    };
+    let (reason, remedy) = match obstacle {
+        Obstacle::NotRunning => {
+            (format!("no node runs {service}"), format!("`mill why {workload}` says why, and what to do"))
+        }
+        Obstacle::Standby(name) => {
+            let standby = cluster.standby(&VolumeId::new(project, name));
+            let lost = standby.map_or_else(
+                || "the writes since its last sync".to_owned(),
+                |it| format!("about {} of writes", humantime::format_duration(it.every)),
+            );
+            (
+                format!(
+                    "the volume {name} has a standby copy: `mill volume failover --all -p {project}` starts it, and loses {lost}"
+                ),
+                "a cloud volume fails over automatically, and loses nothing".to_owned(),
+            )
+        }
+        Obstacle::Volume { name, path } => (
+            format!("{service} needs the volume {name}, which is only on that node"),
+            format!(
+                "use a cloud volume, or a `standby` copy if a command is acceptable; {}",
+                disposable(path)
+            ),
+        ),
+        Obstacle::AnonymousVolume(path) => (
+            format!("{service} has an anonymous volume at {path}, which its image may declare with VOLUME"),
+            format!("mount a named volume there; {}", disposable(path)),
+        ),
+        Obstacle::Directory(path) => (
+            format!("the directory {path} is only on that node"),
+            "mount a named volume in its place, and copy the files with `mill up --move-data`".to_owned(),
+        ),
+        Obstacle::RunsOnce => (
+            format!(
+                "{service} is stop-first, so it isn't replaced until `mill remove` confirms that the node is off"
+            ),
+            "run two replicas, or allow two at once with the update order `start-first`".to_owned(),
+        ),
+        Obstacle::NoQuorum => (
+            "the other nodes have no quorum without it, until `mill recover` is run".to_owned(),
+            "the cluster needs three nodes that are up: `mill node add`".to_owned(),
+        ),
+        Obstacle::NoNode(unplaceable) => (
+            format!(
+                "no other node can run {service}: {}",
+                NodeRefusal::in_short(&crate::node_refusals(unplaceable))
+            ),
+            "add a node, reserve less, or loosen its placement; a mounted path of a node also keeps it there"
+                .to_owned(),
+        ),
+        Obstacle::Image(image) => (
+            format!("no other node has the image {}", image.repository),
+            "the nodes copy it automatically; `mill image list` shows its nodes".to_owned(),
+        ),
+    };
+    let needs_command = matches!(obstacle, Obstacle::Standby(_) | Obstacle::RunsOnce | Obstacle::NoQuorum);
+    FailureCause {
+        nodes: node.iter().map(|node| node_name(cluster, *node)).collect(),
+        outcome: if needs_command { FailureOutcome::NeedsCommand } else { FailureOutcome::Stops },
+        reason,
+        remedy,
+    }
+}
+
+fn unknowns(cluster: &Cluster, spec: &ServiceSpec) -> Vec<String> {
+    const FOLLOWS: &str = "unless your DNS provider or load balancer follows the nodes";
+    let mut unknown = vec![];
+    let hosts = spec.routes.iter().map(|route| route.host.as_str());
+    for host in hosts.filter(|host| *host != ANY_HOST && !cluster.keeps_records_of(host)) {
+        unknown.push(format!(
+            "clients of {host} may be sent to a dead node, {FOLLOWS}; `mill domain add {host}` does"
+        ));
+    }
+    if spec.is_public()
+        && spec.routes.iter().all(|route| route.host == ANY_HOST)
+        && cluster.domains.is_empty()
+    {
+        unknown.push(format!(
+            "clients that use a node's address lose that node, {FOLLOWS}; see `mill domain add`"
+        ));
+    }
+    unknown
+        .extend(spec.container.exports().map(|export| format!("the file server of {export} may fail too")));
+    if pinned_node(&spec.place).is_none() {
+        let paths = spec.container.writable_mounts().map(|mount| &mount.source);
+        unknown
+            .extend(paths.map(|path| format!("{} finds other files at {path} on another node", spec.name)));
+    }
+    unknown
+}
