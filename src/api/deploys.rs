@@ -184,6 +184,12 @@ pub struct DeployRequest {
     /// Volumes that were backed up for this deploy. The history names their latest backups.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub backed_up: BTreeSet<VolumeName>,
+    /// Directories of nodes that the client copies into the volumes that replace them. Their data doesn't count as detached.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub copied_directories: BTreeSet<String>,
+    /// Deploy only the services and tasks of `actions`. All others stay as they are.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub only_actions: bool,
 }
 
 /// Conditions for a deploy or a rollback. Nodes before Mill 0.3 refuse them.
@@ -238,6 +244,8 @@ impl DeployRequest {
             no_recreate: false,
             renew_volumes: BTreeSet::new(),
             backed_up: BTreeSet::new(),
+            copied_directories: BTreeSet::new(),
+            only_actions: false,
         }
     }
 }

@@ -89,13 +89,14 @@ struct Comparison<'a> {
     /// True if `earlier` is still being deployed, so that its volumes may not exist yet.
     is_open: bool,
     used_volumes: &'a BTreeSet<VolumeName>,
-    unchanged_files: &'a BTreeSet<String>,
+    replaceable_paths: &'a BTreeSet<String>,
 }
 
 /// Returns a warning for each such path. An open deploy may succeed or not, so both outcomes are compared.
 ///
-/// `unchanged_files` are files of a node that no container has changed. Another path of the node may take the place of one.
-pub fn of(cluster: &Cluster, target: &ProjectSpec, unchanged_files: &BTreeSet<String>) -> Notes {
+/// `replaceable_paths` are paths of a node whose place another path or a volume may take: files that no container has changed,
+/// and directories that the client copies.
+pub fn of(cluster: &Cluster, target: &ProjectSpec, replaceable_paths: &BTreeSet<String>) -> Notes {
     let storage = cluster.storage_of(&target.name);
     let open = cluster.open_deploys(&target.name).filter(|deploy| !deploy.kind.is_relative());
     let open = open.map(|deploy| (deploy.target.as_ref(), true));
@@ -108,7 +109,7 @@ pub fn of(cluster: &Cluster, target: &ProjectSpec, unchanged_files: &BTreeSet<St
             earlier,
             is_open,
             used_volumes: &storage.used_volumes,
-            unchanged_files,
+            replaceable_paths,
         };
         for (name, container, _) in target.workloads() {
             for warning in comparison.warnings(name, container) {
@@ -132,14 +133,16 @@ impl Comparison<'_> {
         let after = self.storage(new);
         let mut warnings = vec![];
         for (path, had) in self.storage(old).into_iter().filter(|(path, had)| self.has_data(old, path, had)) {
+            let mut hint = "the data isn't deleted: undo the change to mount it again. `mill volume list` shows the volumes";
             let gets = match after.iter().find(|(other, _)| *other == path).map(|(_, storage)| storage) {
                 Some(Storage::Anonymous) if is_renamed || had != Storage::Anonymous => {
                     "a new anonymous volume".to_owned()
                 }
                 Some(same) if *same == had => continue,
-                Some(Storage::Directory(_)) if self.is_unchanged_file(&had) => continue,
+                Some(Storage::Directory(_) | Storage::Volume(..)) if self.is_replaceable(&had) => continue,
                 // The client may be about to copy the directory.
                 Some(Storage::Volume(id, _)) if !self.exists(id) && matches!(had, Storage::Directory(_)) => {
+                    hint = "`mill up --move-data` copies a directory into its new volume; the directory isn't deleted";
                     format!("the new volume {id}")
                 }
                 Some(Storage::Volume(id, _)) if !self.exists(id) => format!("the new, empty volume {id}"),
@@ -153,7 +156,7 @@ impl Comparison<'_> {
             warnings.push(Warning::new(
                 WarningCode::DataDetached,
                 format!("{} has its data in {had}, and gets {gets} instead", path.display()),
-                "the data isn't deleted: undo the change to mount it again. `mill volume list` shows the volumes",
+                hint,
             ));
         }
         warnings
@@ -184,8 +187,8 @@ impl Comparison<'_> {
         }
     }
 
-    fn is_unchanged_file(&self, storage: &Storage<'_>) -> bool {
-        matches!(storage, Storage::Directory(source) if self.unchanged_files.contains(*source))
+    fn is_replaceable(&self, storage: &Storage<'_>) -> bool {
+        matches!(storage, Storage::Directory(source) if self.replaceable_paths.contains(*source))
     }
 
     /// Returns true for a volume that a user has created, imported or restored, and that nothing has mounted yet. The copy

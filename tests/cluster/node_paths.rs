@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::time::{Duration, SystemTime};
 
 use mill_cli::Exit;
+use mill_drivers::containers::Script;
 
 use super::client::{Client, only_node, run_test};
 use super::{pass, secs};
@@ -96,6 +97,57 @@ fn deleted_directory_is_refused_before_its_service_stops_and_an_emptied_one_is_a
             .set_modified(SystemTime::now() + Duration::from_hours(1))
             .unwrap();
         assert!(root.expect("up", Exit::Ok).await.contains("dist is empty now"));
+    });
+}
+
+#[test]
+fn directory_moves_into_the_volume_that_replaces_it() {
+    run_test(async || {
+        let node = only_node().await;
+        let root = Client::on_node(&node);
+        let write = |web: &str, proxy: &str| {
+            let service = |volume: &str| format!("{{image: registry.test/web:v1, volumes: ['{volume}']}}");
+            let services = format!("{{web: {}, proxy: {}}}", service(web), service(proxy));
+            root.write("compose.yaml", &format!("services: {services}\nvolumes: {{uploads: {{}}}}"));
+        };
+        write("./uploads:/uploads", "./uploads:/www:ro");
+        root.write("uploads/photo", "pixels");
+        root.expect("up", Exit::Ok).await;
+
+        write("uploads:/uploads", "./uploads:/www:ro");
+        assert!(root.expect("up --move-data", Exit::Refused).await.contains("proxy still mounts"));
+        write("uploads:/uploads", "uploads:/www:ro");
+        assert!(root.expect("up", Exit::Refused).await.contains("`mill up --move-data`"));
+
+        root.expect(&format!("volume import notes/uploads {}", root.path("uploads").display()), Exit::Ok)
+            .await;
+        assert!(root.expect("plan", Exit::Ok).await.contains("lacks what web has written"));
+        assert!(root.expect("up --move-data", Exit::Refused).await.contains("which exists"));
+        root.expect("volume delete notes/uploads --yes", Exit::Ok).await;
+
+        root.write("uploads/later", "more pixels");
+        node.fakes
+            .containers
+            .script("proxy", Script { ends: Some((Duration::ZERO, 1)), ..Script::default() });
+        let file = fs::read_to_string(root.path("compose.yaml")).unwrap();
+        root.write(
+            "compose.yaml",
+            &file.replace("proxy: {image: registry.test/web", "proxy: {image: registry.test/proxy"),
+        );
+        assert_ne!(root.run("up --move-data").await.exit, Exit::Ok);
+        let deployed = node.cluster().projects.values().next().unwrap().spec();
+        assert!(
+            deployed.containers().all(|it| it.options.mounts.is_empty()),
+            "none returns to the directory"
+        );
+
+        root.write("compose.yaml", &file);
+        root.expect("up", Exit::Ok).await;
+        let volume = node.fakes.volumes.directories(&"notes/uploads".parse().unwrap()).pop().unwrap();
+        for directory in [volume, root.path("uploads")] {
+            assert_eq!(fs::read_to_string(directory.join("later")).unwrap(), "more pixels");
+        }
+        assert_eq!(node.fakes.containers.running().len(), 2);
     });
 }
 

@@ -81,6 +81,9 @@ pub(super) async fn deploy(
         back_up(ui, api, &mut deployment, &forecast.back_up_first, review).await?;
     }
     run_steps(ui, api, &deployment, &steps).await?;
+    if let Some(Step::MoveData(moves)) = steps.last() {
+        Box::pin(moves.switch(ui, api, &mut deployment)).await?;
+    }
     let mut deploy = api.deploy(&deployment.request).await.map_err(|error| deployment.refused(error))?;
     if let Some(files) = server_files {
         files.save(api, &deployment.spec.name).await?;
@@ -109,6 +112,7 @@ pub(crate) async fn run_steps(
         match step {
             Step::RestoreBackups(data) => data.restore(ui, api, deployment).await?,
             Step::CopyLocalData(all) => seeds::seed(ui, api, &deployment.forecast(api).await?, all).await?,
+            Step::MoveData(moves) => Box::pin(moves.run(ui, api, &deployment.spec.name)).await?,
             Step::CreateDirectories(paths) => paths.iter().try_for_each(|path| create_directory(path))?,
             Step::DeleteAnonymousVolumes(volumes) => {
                 delete_anonymous_volumes(ui, api, deployment, volumes).await?;

@@ -6,6 +6,7 @@ use mill_api::Api;
 use mill_api::adoption::DockerProject;
 use mill_api::allocs::{Alloc, AllocQuery};
 use mill_api::plan::Plan as Forecast;
+use mill_api::volumes::Volume;
 use mill_local::checkout::OutsideLink;
 use mill_model::{ProjectSpec, WorkloadName};
 
@@ -15,6 +16,7 @@ use super::containers::{self, ComposeOptions};
 use super::data::{self, InitialData};
 use super::intent::{Goal, Intent};
 use super::mounts::NodePaths;
+use super::moves::DataMoves;
 use super::policy::Audience;
 use super::server_files::Comparison;
 use super::{links, twin};
@@ -43,6 +45,10 @@ pub(crate) struct Facts {
     pub(super) grants: Vec<OfferedGrant>,
     pub(super) proposal: Proposal,
     pub(super) initial_data: Option<InitialData>,
+    /// The directories that volumes replace, whether or not the command moves their data.
+    pub(super) moves: DataMoves,
+    /// Only read if the project writes to directories.
+    pub(super) volumes: Vec<Volume>,
     /// The cluster's dry run of the request. A run and a restart have none.
     pub(super) forecast: Option<Result<Forecast, CliError>>,
 }
@@ -71,6 +77,8 @@ impl Facts {
             grants: vec![],
             proposal: Proposal::default(),
             initial_data: None,
+            moves: DataMoves::default(),
+            volumes: vec![],
             forecast: None,
         };
         if let Some(known) = api.projects().await?.into_iter().find(|known| known.name == project) {
@@ -142,6 +150,16 @@ impl Facts {
         }
         if intent.proposes_choices() {
             self.proposal = Proposal::make(api, deployment).await?;
+        }
+
+        let writes_directories =
+            |spec: &&ProjectSpec| spec.containers().any(|it| it.writable_mounts().next().is_some());
+        if let Some(deployed) = self.deployed.as_ref().filter(writes_directories) {
+            self.volumes = api.volumes().await?;
+            self.moves = DataMoves::find(deployed, &deployment.spec, &self.volumes);
+        }
+        if intent.options.move_data {
+            deployment.request.copied_directories = self.moves.sources();
         }
 
         data::check_cleaning(deployment)?;

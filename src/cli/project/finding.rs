@@ -21,6 +21,7 @@ pub(crate) enum FindingKind {
     MissingData,
     MissingMount,
     RunningWriter,
+    UnmovableData,
     CleansProduction,
     UnplaceableRenewal,
     HostMounts,
@@ -48,7 +49,7 @@ pub(crate) enum FindingKind {
     Note,
 }
 
-mill_model::every!(FindingKind: UnfinishedAdoption, DockerWritesPath, MissingData, MissingMount, RunningWriter,
+mill_model::every!(FindingKind: UnfinishedAdoption, DockerWritesPath, MissingData, MissingMount, RunningWriter, UnmovableData,
     CleansProduction, UnplaceableRenewal, HostMounts, DataDetached, NewerDataInDocker, PrivateLink, OtherDirectory, ServerFiles,
     NoCleanTask, Adoption, SecretChanged, SecretShared, PasswordRemoved, ProtectionRemoved, DeletedDataErased,
     OlderCommit, DockerTwin, OutsideLink, FrozenCode, DataLeftOnNode, LocalVariables,

@@ -21,6 +21,7 @@ pub(crate) mod intent;
 pub(crate) mod known_warnings;
 pub(crate) mod links;
 mod mounts;
+mod moves;
 mod passwords;
 pub(crate) mod plan;
 pub(crate) mod planner;

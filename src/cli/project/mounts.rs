@@ -157,15 +157,15 @@ pub(super) fn emptied_uploads(deployment: &Deployment, deployed: &ProjectSpec) -
 }
 
 /// Finds a running service that writes to a directory that becomes a volume. The copy would lack its last writes.
-pub(super) fn running_writer(deployment: &Deployment, allocs: &[Alloc]) -> Option<Finding> {
+pub(super) fn running_writer(deployment: &Deployment, seeds: &[Seed], allocs: &[Alloc]) -> Option<Finding> {
     let mut writers = deployment.compose.as_ref()?.model.deployed().storage.iter();
     writers.find_map(|(name, storage)| {
         let is_written = |seed: &&Seed| storage.mounts.values().any(|path| paths_overlap(path, &seed.source));
-        let seed = seeds(deployment).iter().find(is_written)?;
+        let seed = seeds.iter().find(is_written)?;
         let message = format!("{} can't be copied into a volume yet", seed.source.display());
         let finding = Finding::new(FindingKind::RunningWriter, message)
             .detail(format!("{name} may still write there"))
-            .hint(format!("run `mill stop {name}`, and deploy again"));
+            .hint(format!("run `mill up --move-data`, or `mill stop {name}` before you deploy"));
         allocs.iter().any(|alloc| alloc.workload.name == *name).then_some(finding)
     })
 }

@@ -12,6 +12,7 @@ use super::data::InitialData;
 use super::facts::Facts;
 use super::finding::{Finding, FindingKind};
 use super::intent::{Goal, Intent};
+use super::moves::DataMoves;
 use super::{choices, exited, forecast, identity, links, mounts, passwords, twin};
 use crate::config_file::stored_files::ServerFiles;
 use crate::config_file::{Deployment, OfferedGrant};
@@ -38,6 +39,7 @@ pub(crate) struct Plan {
 pub(crate) enum Step {
     RestoreBackups(InitialData),
     CopyLocalData(Vec<Seed>),
+    MoveData(DataMoves),
     /// Docker creates the missing sources of bind mounts too.
     CreateDirectories(Vec<String>),
     /// Each volume comes with its service.
@@ -60,7 +62,8 @@ impl Plan {
         }
 
         let steps = steps(&facts, intent, forecast.as_ref());
-        let mut findings = local_findings(&facts, intent.goal)?;
+        let mut findings = local_findings(&facts, intent)?;
+        findings.extend(move_findings(&facts, intent));
         findings.extend(renewals(&facts.deployment, intent));
         if let Some(forecast) = &forecast {
             findings.extend(forecast::findings(forecast, &facts.deployment));
@@ -92,6 +95,7 @@ impl Step {
                     .map(|seed| format!("copy {} to the volume {}", seed.source.display(), seed.volume))
                     .collect()
             }
+            Self::MoveData(moves) => moves.describe(),
             Self::CreateDirectories(paths) => paths.iter().map(|path| format!("create {path}")).collect(),
             Self::DeleteAnonymousVolumes(volumes) => volumes
                 .iter()
@@ -110,6 +114,7 @@ impl Step {
         match self {
             Self::RestoreBackups(data) => data.is_empty(),
             Self::CopyLocalData(seeds) => seeds.is_empty(),
+            Self::MoveData(moves) => moves.is_empty(),
             Self::CreateDirectories(paths) => paths.is_empty(),
             Self::DeleteAnonymousVolumes(volumes) => volumes.is_empty(),
             Self::RestartExited(names) => names.is_empty(),
@@ -124,7 +129,7 @@ fn steps(facts: &Facts, intent: &Intent<'_>, forecast: Option<&Forecast>) -> Vec
     }
     let deployment = &facts.deployment;
     let mut steps = Vec::from_iter(facts.initial_data.clone().map(Step::RestoreBackups));
-    steps.push(Step::CopyLocalData(mounts::seeds(deployment).to_vec()));
+    steps.push(Step::CopyLocalData(seeds(facts, intent)));
     steps.push(Step::CreateDirectories(facts.node_paths.to_create(deployment, forecast)));
     if let Goal::Compose(own) = intent.goal
         && own.renews_anonymous_volumes
@@ -136,13 +141,38 @@ fn steps(facts: &Facts, intent: &Intent<'_>, forecast: Option<&Forecast>) -> Vec
         steps.push(Step::RestartExited(exited::to_restart(facts, intent.goal, forecast)));
     }
     steps.push(Step::StoreVariables(facts.proposal.variables.clone()));
+    // This comes last, because services are down from its end until the deploy.
+    if intent.options.move_data {
+        steps.push(Step::MoveData(facts.moves.clone()));
+    }
     steps.retain(|step| !step.is_empty());
     steps
 }
 
+/// Lists the local files for new volumes, except for the volumes that get the files of a node.
+fn seeds(facts: &Facts, intent: &Intent<'_>) -> Vec<Seed> {
+    let is_moved =
+        |seed: &&Seed| intent.options.move_data && facts.moves.volumes().any(|id| id.name == seed.volume);
+    mounts::seeds(&facts.deployment).iter().filter(|seed| !is_moved(seed)).cloned().collect()
+}
+
+fn move_findings(
+    Facts { moves, deployment, volumes, allocs, .. }: &Facts,
+    intent: &Intent<'_>,
+) -> Vec<Finding> {
+    if !intent.options.move_data {
+        return moves.outdated_copies(volumes, allocs);
+    }
+    if moves.is_empty() {
+        let message = "`--move-data` has nothing to copy: no volume takes the place of a written directory";
+        return vec![Finding::new(FindingKind::Warning, message)];
+    }
+    moves.obstacles(deployment, volumes)
+}
+
 /// Returns the findings that need no answer of the cluster to the request.
-fn local_findings(facts: &Facts, goal: Goal) -> Result<Vec<Finding>, CliError> {
-    let deployment = &facts.deployment;
+fn local_findings(facts: &Facts, intent: &Intent<'_>) -> Result<Vec<Finding>, CliError> {
+    let (deployment, goal) = (&facts.deployment, intent.goal);
     let mut findings = facts.node_paths.findings();
     findings.extend(links::findings(&facts.links, deployment));
     findings.extend(mounts::undeployed_files(deployment));
@@ -169,7 +199,7 @@ fn local_findings(facts: &Facts, goal: Goal) -> Result<Vec<Finding>, CliError> {
     }));
     findings.extend(twin::findings(&facts.twins, deployment));
     findings.extend(facts.server_files.findings(deployment));
-    findings.extend(mounts::running_writer(deployment, &facts.allocs));
+    findings.extend(mounts::running_writer(deployment, &seeds(facts, intent), &facts.allocs));
     if let Some(project) = &deployment.compose {
         findings.extend(identity::finding(&deployment.spec.name, &project.model)?);
     }

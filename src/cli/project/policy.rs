@@ -101,6 +101,9 @@ pub(crate) const fn rule(kind: FindingKind) -> (Level, &'static str) {
             (Refusal, "A file or read-only directory that a running container mounts is gone.")
         }
         Kind::RunningWriter => (Refusal, "A directory becomes a volume while a service writes to it."),
+        Kind::UnmovableData => {
+            (Refusal, "`--move-data` would overwrite a volume, or leave a service on the old directory.")
+        }
         Kind::CleansProduction => (Refusal, "A `clean-task` would write to a path of production."),
         Kind::UnplaceableRenewal => {
             (Refusal, "`-V` is used while a node has Mill 0.3, and a replica fits on no node.")

@@ -39,6 +39,11 @@ pub(crate) struct UpOptions {
     #[arg(long, value_name = "ENVIRONMENT", conflicts_with = "services")]
     pub(super) data_from: Option<String>,
 
+    /// Copy each directory of a node into the new volume that is mounted in its place. Its services stop only for the last
+    /// changes, and the directory isn't deleted
+    #[arg(long)]
+    pub(super) move_data: bool,
+
     #[command(flatten)]
     grace: GraceOption,
 

@@ -39,8 +39,8 @@ pub(crate) struct DeployIntent {
     pub(super) backed_up: BTreeSet<VolumeName>,
     pub(super) secrets: NewSecrets,
     pub(super) origin: Option<ProjectOrigin>,
-    /// The node's files that no container has changed, so that other files may take their places.
-    pub(super) unchanged_files: BTreeSet<String>,
+    /// The paths of nodes that the target may replace without a loss of data.
+    pub(super) replaceable_paths: BTreeSet<String>,
     /// True for the deploy by which `mill adopt` starts a project without its ports.
     pub(super) is_adoption: bool,
 }
@@ -61,7 +61,7 @@ impl DeployIntent {
             backed_up: BTreeSet::new(),
             secrets: NewSecrets::default(),
             origin: None,
-            unchanged_files: BTreeSet::new(),
+            replaceable_paths: BTreeSet::new(),
             is_adoption: false,
         }
     }
@@ -93,7 +93,7 @@ impl DeployIntent {
 
         let mut base_revision = self.preconditions.revision;
         if self.preconditions.keeps_data {
-            refuse_risks(project, mill_views::data_risks::of(cluster, target, &self.unchanged_files))?;
+            refuse_risks(project, mill_views::data_risks::of(cluster, target, &self.replaceable_paths))?;
             base_revision = Some(cluster.revision(project));
         }
         let target = super::availability::check(server, caller, cluster, self)?;

@@ -47,15 +47,15 @@ pub(super) async fn begin(
     grants::apply(&cluster, &caller.grant, &mut target, cluster.is_preview(&name))?;
     cluster.choices(&name).close_ports(&mut target);
 
-    let unchanged_files = node_data::unchanged_files(&server, &cluster, &target).await;
+    let replaceable_paths = node_data::unchanged_files(&server, &cluster, &target).await;
     warnings.extend(mill_views::exposure::removed_protections(&cluster, &target));
-    warnings.extend(about_services(mill_views::data_risks::of(&cluster, &target, &unchanged_files)));
+    warnings.extend(about_services(mill_views::data_risks::of(&cluster, &target, &replaceable_paths)));
     warnings.extend(mill_views::data_risks::downgrades(&cluster, &target));
     warnings.extend(mill_views::projects::failed_rollback_target(&cluster, past));
     let wanted = DeployIntent {
         preconditions: preconditions.unwrap_or_default(),
         kept,
-        unchanged_files,
+        replaceable_paths,
         ..DeployIntent::new(DeployKind::Rollback { to: past.deploy }, Arc::new(target))
     };
     Ok(Deploy { warnings, ..apply::begin(&server, caller, wanted).await? })

@@ -57,8 +57,8 @@ pub(super) fn add_kept(
     request: &DeployRequest,
     cluster: &Cluster,
 ) -> Result<BTreeSet<WorkloadName>, ApiError> {
-    let kept = if request.no_recreate { keep_existing(cluster, target) } else { BTreeSet::new() };
-    if request.keep.is_empty() && kept.is_empty() {
+    let mut kept = if request.no_recreate { keep_existing(cluster, target) } else { BTreeSet::new() };
+    if request.keep.is_empty() && kept.is_empty() && !request.only_actions {
         return Ok(kept);
     }
 
@@ -76,8 +76,17 @@ pub(super) fn add_kept(
             .hint("leave it out of the file, or of `keep`"));
     }
     let Some(last) = last else { return Ok(kept) };
-    target.services.extend(last.services.into_iter().filter(|spec| request.keep.contains(&spec.name)));
-    target.tasks.extend(last.tasks.into_iter().filter(|spec| request.keep.contains(&spec.name)));
+    let mut added = request.keep.clone();
+    if request.only_actions {
+        target.services.retain(|spec| request.actions.contains_key(&spec.name));
+        target.tasks.retain(|spec| request.actions.contains_key(&spec.name));
+        let others =
+            last.workloads().map(|(name, ..)| name).filter(|name| !request.actions.contains_key(*name));
+        added.extend(others.cloned());
+        kept.extend(added.iter().cloned());
+    }
+    target.services.extend(last.services.into_iter().filter(|spec| added.contains(&spec.name)));
+    target.tasks.extend(last.tasks.into_iter().filter(|spec| added.contains(&spec.name)));
     // A service that is kept may depend on one that was removed.
     let mut checked = target.clone();
     let exists = |name: &WorkloadName| target.workloads().any(|(own, ..)| own == name);

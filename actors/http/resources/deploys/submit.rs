@@ -36,10 +36,10 @@ pub(crate) fn serve(router: &mut Router) {
 }
 
 async fn plan(Call { server, caller, .. }: Call, mut request: DeployRequest) -> Answer<Plan> {
-    let PreparedDeploy { target, notes, warnings, secrets, kept, unchanged_files } =
+    let PreparedDeploy { target, notes, warnings, secrets, kept, replaceable_paths } =
         prepare(&server, &caller, &request, Purpose::Plan).await?;
     request.keep.extend(kept);
-    let wanted = DeployIntent { unchanged_files, ..intent(&server, &caller, request, target, secrets) };
+    let wanted = DeployIntent { replaceable_paths, ..intent(&server, &caller, request, target, secrets) };
     wanted.check_owner(&server, &caller).await?;
     apply::check(&server, &caller, &wanted)?;
     let cluster = server.cluster();
@@ -56,7 +56,7 @@ async fn deploy(Call { server, caller, .. }: Call, mut request: DeployRequest) -
             humantime::format_duration(DURATION_MAX)
         )));
     }
-    let PreparedDeploy { mut target, notes, mut warnings, secrets, kept, unchanged_files } =
+    let PreparedDeploy { mut target, notes, mut warnings, secrets, kept, replaceable_paths } =
         prepare(&server, &caller, &request, Purpose::Deploy).await?;
     if request.unpublished {
         for service in &mut target.services {
@@ -66,7 +66,7 @@ async fn deploy(Call { server, caller, .. }: Call, mut request: DeployRequest) -
     }
     warnings.extend(about_services(notes));
     request.keep.extend(kept);
-    let wanted = DeployIntent { unchanged_files, ..intent(&server, &caller, request, target, secrets) };
+    let wanted = DeployIntent { replaceable_paths, ..intent(&server, &caller, request, target, secrets) };
     let deploy = begin(&server, caller, wanted).await?;
     Ok(Deploy { warnings, ..deploy })
 }
@@ -94,7 +94,7 @@ fn intent(
         kept: request.keep,
         backed_up: request.backed_up,
         secrets,
-        unchanged_files: BTreeSet::new(),
+        replaceable_paths: BTreeSet::new(),
         is_adoption: request.unpublished,
     }
 }
@@ -161,7 +161,7 @@ struct PreparedDeploy {
     secrets: NewSecrets,
     /// The services and tasks of the file that keep their deployed config.
     kept: BTreeSet<WorkloadName>,
-    unchanged_files: BTreeSet<String>,
+    replaceable_paths: BTreeSet<String>,
 }
 
 async fn prepare(
@@ -237,7 +237,7 @@ async fn prepare(
 
 impl PreparedDeploy {
     const fn new(target: ProjectSpec, notes: Notes, warnings: Vec<Warning>, secrets: NewSecrets) -> Self {
-        Self { target, notes, warnings, secrets, kept: BTreeSet::new(), unchanged_files: BTreeSet::new() }
+        Self { target, notes, warnings, secrets, kept: BTreeSet::new(), replaceable_paths: BTreeSet::new() }
     }
 
     /// Adds the services that stay, and the warnings about what the deploy takes away.
@@ -256,8 +256,9 @@ impl PreparedDeploy {
         self.warnings.extend(exposure::removed_protections(&cluster, target));
         self.warnings.extend(sent_secrets::undone_versions(&cluster, target));
 
-        self.unchanged_files = node_data::unchanged_files(server, &cluster, target).await;
-        let detached = mill_views::data_risks::of(&cluster, target, &self.unchanged_files);
+        self.replaceable_paths = node_data::unchanged_files(server, &cluster, target).await;
+        self.replaceable_paths.extend(request.copied_directories.iter().cloned());
+        let detached = mill_views::data_risks::of(&cluster, target, &self.replaceable_paths);
         for (name, warnings) in
             detached.into_iter().chain(partial_recovery::left_behind(server, caller, target).await)
         {

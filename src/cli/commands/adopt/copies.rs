@@ -1,27 +1,18 @@
 //! Copies Docker's volumes: most of the data while the containers run, and the rest after they have stopped.
 
-use std::time::Duration;
-
 use futures::future::try_join_all;
 use mill_api::Api;
-use mill_api::adoption::{ASSIGN, MIRROR, MirrorPass, MirrorQuery};
-use mill_api::client::ArchiveSocket;
-use mill_api::transfers::{BEGIN, GET, TransferKind, TransferQuery, TransferRequest, TransferState};
+use mill_api::adoption::ASSIGN;
 use mill_model::limits::TRANSFERS_MAX;
-use mill_model::{NodeName, TransferId, VolumeId};
-use tokio::time::sleep;
+use mill_model::{NodeName, VolumeId};
 
 use super::plan::AdoptionPlan;
 use super::storage::VolumeCopy;
 use crate::error::CliError;
-use crate::volumes::seeds::volumes_after_deletion;
-use crate::volumes::transfer::{failure, request};
+use crate::volumes::directory_import::{DirectoryCopy, DirectoryImport};
 
 /// Volumes that are copied while Docker runs. The cluster's other transfer slots stay free for drains and restores.
 const LIVE_COPIES_MAX: usize = TRANSFERS_MAX * 3 / 4;
-
-/// The project is down meanwhile.
-pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) struct Copies<'a> {
     api: &'a Api,
@@ -33,8 +24,7 @@ pub(super) struct Copies<'a> {
 struct OpenImport<'a> {
     volume: VolumeId,
     copy: &'a VolumeCopy,
-    transfer: TransferId,
-    socket: ArchiveSocket,
+    import: DirectoryImport,
 }
 
 impl<'a> Copies<'a> {
@@ -58,8 +48,8 @@ impl<'a> Copies<'a> {
     /// Copies the changes since the last pass. Returns the bytes of all passes.
     pub(super) async fn pass(&mut self) -> Result<u64, CliError> {
         let mut bytes = 0;
-        for import in &mut self.live {
-            bytes += import.socket.mirror(MirrorPass::Live).await?;
+        for open in &mut self.live {
+            bytes += open.import.pass().await?;
         }
         Ok(bytes)
     }
@@ -81,29 +71,13 @@ impl<'a> OpenImport<'a> {
         volume: VolumeId,
         copy: &'a VolumeCopy,
     ) -> Result<Self, CliError> {
-        volumes_after_deletion(api, &volume).await?;
-        let request = TransferRequest {
-            node: Some(node.clone()),
-            size: copy.size,
-            only_new: true,
-            ..request(TransferKind::Import)
-        };
-        let transfer = api.call(BEGIN, &volume, &request).await?.id;
-        let socket =
-            api.archive(MIRROR, &volume, &MirrorQuery { path: copy.source.display().to_string() }).await?;
-        Ok(Self { volume, copy, transfer, socket })
+        let source = copy.source.display().to_string();
+        let directory = DirectoryCopy { node: node.clone(), source, volume: volume.clone(), size: copy.size };
+        Ok(Self { volume, copy, import: DirectoryImport::begin(api, directory).await? })
     }
 
-    async fn finish(mut self, api: &Api) -> Result<(), CliError> {
-        self.socket.mirror(MirrorPass::Last).await?;
-        loop {
-            let transfer = api.call(GET, &self.volume, &TransferQuery { id: Some(self.transfer) }).await?;
-            match transfer.state {
-                TransferState::Done => break,
-                TransferState::Failed | TransferState::Cancelled => return Err(failure(&transfer)),
-                _ => sleep(POLL_INTERVAL).await,
-            }
-        }
+    async fn finish(self, api: &Api) -> Result<(), CliError> {
+        self.import.finish(api).await?;
         if let Some(owner) = &self.copy.owner {
             api.call(ASSIGN, &self.volume, owner).await?;
         }

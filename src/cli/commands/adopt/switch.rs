@@ -11,7 +11,7 @@ use mill_model::VolumeId;
 use mill_model::adoption::{AdoptionStage, ComposeSource};
 use tokio::time::{sleep, timeout};
 
-use super::copies::{Copies, POLL_INTERVAL};
+use super::copies::Copies;
 use super::docker_project::{file_options, is_service_of, source_of};
 use super::inputs::{self, Inputs};
 use super::member::Member;
@@ -30,6 +30,7 @@ use crate::project::down::volumes_of;
 use crate::project::{apply, links, twin};
 use crate::readiness::{self, Patience};
 use crate::ui::{Ui, count, duration, transfer};
+use crate::volumes::directory_import::POLL_INTERVAL;
 use crate::workload::deployed_spec;
 
 pub(super) async fn run(

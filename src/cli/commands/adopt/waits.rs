@@ -8,11 +8,11 @@ use mill_api::deploys::{Deploy, DeployState};
 use mill_local::signal::{SignalKind, signal};
 use tokio::time::sleep;
 
-use super::copies::POLL_INTERVAL;
 use super::records::Records;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::project::twin;
+use crate::volumes::directory_import::POLL_INTERVAL;
 
 /// The return to Docker waits this long for a daemon that is restarting, and for a container to end.
 pub(super) const DAEMON_WAIT: Duration = Duration::from_secs(60);
