@@ -13,6 +13,7 @@ use mill_model::{AllocId, DeployId, NodeId, Phase, ProjectName, Timestamp, Workl
 
 use super::log::note;
 use super::machine::Machine;
+use super::verdicts::Prediction;
 use super::{Event, SimResult, World, broken};
 use crate::daemon::raft::Proposer;
 use crate::environment::Name;
@@ -31,6 +32,8 @@ pub(crate) struct Calmness {
     peace_since: Option<Timestamp>,
     /// Machines that are away for long.
     gone: BTreeSet<NodeId>,
+    /// The verdict on the machine that is away, if it has no power.
+    prediction: Prediction,
     has_missed_one: bool,
     has_lost_majority: bool,
     /// The machine that is to lead alone from its next start on.
@@ -94,6 +97,11 @@ impl World {
             self.done = true;
             return Ok(());
         }
+        if self.revert_any()? {
+            self.calmness.peace_since = None;
+            self.at(LOOK_EVERY_MS, Event::Look);
+            return Ok(());
+        }
         // Of two one can't be missed.
         if self.nodes().len() > 2 && !self.calmness.has_missed_one {
             self.calmness.peace_since = None;
@@ -119,12 +127,19 @@ impl World {
     /// A machine, or only its daemon, goes for as long as it takes until there is peace without it; then it comes back.
     fn miss_one(&mut self) -> SimResult {
         if !self.calmness.gone.is_empty() {
+            let prediction = std::mem::take(&mut self.calmness.prediction);
+            self.judge_prediction(&prediction)?;
             self.calmness.has_missed_one = true;
             self.come_back();
             return Ok(());
         }
         self.visit_any();
-        self.go_for_long()
+        let prediction = self.predict_failure();
+        self.go_for_long()?;
+        if self.here.is_off {
+            self.calmness.prediction = prediction;
+        }
+        Ok(())
     }
 
     /// All voters but one go for good, and that one leads alone: `mill recover`. When there is peace, the others come back

@@ -12,6 +12,7 @@ mod reverts;
 pub(crate) mod rules;
 mod standbys;
 pub(crate) mod tally;
+mod verdicts;
 pub(crate) mod wire;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -9,20 +9,43 @@ use super::{SimResult, World};
 impl World {
     /// Takes a snapshot, or reverts to the one that the machine has.
     pub(super) fn snapshot_or_revert(&mut self) -> SimResult {
-        if self.here.rot.is_some() || !self.is_redundant() {
-            return Ok(());
+        if self.here.snapshot.is_some() {
+            return self.revert().map(drop);
         }
-        let Some(snapshot) = self.here.snapshot.take() else {
+        if self.here.rot.is_none() && self.is_following_member() {
             note!(self, "a snapshot of the disk is taken");
             self.here.snapshot = Some(self.here.disk.snapshot());
-            return Ok(());
-        };
+        }
+        Ok(())
+    }
+
+    /// Reverts one of the machines that still have a snapshot. Returns false if there is none.
+    pub(super) fn revert_any(&mut self) -> SimResult<bool> {
+        for node in self.nodes() {
+            self.visit(node);
+            if self.revert()? {
+                self.on_each(|world| world.here.snapshot = None);
+                return Ok(true);
+            }
+        }
+        self.on_each(|world| world.here.snapshot = None);
+        Ok(false)
+    }
+
+    fn revert(&mut self) -> SimResult<bool> {
+        let is_safe = self.here.rot.is_none() && self.is_redundant();
+        let Some(snapshot) = self.here.snapshot.take_if(|_| is_safe) else { return Ok(false) };
         note!(self, "the disk is reverted to its snapshot");
         self.tally.reverts += 1;
         self.die(Crash::Torn)?;
         self.mend_log();
         self.here.disk.revert_to(&snapshot);
-        Ok(())
+        Ok(true)
+    }
+
+    fn is_following_member(&self) -> bool {
+        let own = self.here.daemon.as_ref().map(|daemon| &daemon.raft);
+        own.is_some_and(|own| own.follows() && own.cluster.nodes.contains_key(&self.here.id))
     }
 
     /// Returns true if this node follows, and all others have every entry that it has. Otherwise a revert is a second failure.
@@ -32,8 +55,6 @@ impl World {
             let other = self.machine(*node).and_then(|machine| machine.daemon.as_ref());
             other.is_some_and(|other| other.raft.has_applied_log_of(own))
         };
-        own.follows()
-            && own.cluster.nodes.contains_key(&self.here.id)
-            && own.cluster.nodes.keys().all(has_all)
+        self.is_following_member() && own.cluster.nodes.keys().all(has_all)
     }
 }

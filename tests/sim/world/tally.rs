@@ -76,6 +76,8 @@ tally! {
     left: "machines that left",
     moved: "replicas moved for balance",
     majorities: "majorities lost for good",
+    foreseen_survivals: "services that survived their node as foreseen",
+    foreseen_stops: "services that stopped with their node as foreseen",
     given_up: "allocs given up with their machine",
 }
 

@@ -1,0 +1,56 @@
+//! Compares the verdict on a node's failure with the services that serve after its power is cut.
+
+use std::collections::BTreeMap;
+
+use mill_control::leader::DownNodes;
+use mill_control::leader::availability::{Layout, Obstacle};
+use mill_model::{Phase, Workload};
+
+use super::{SimResult, World, broken};
+
+/// The services that are meant to run, each with its obstacles.
+pub(super) type Prediction = BTreeMap<Workload, Vec<Obstacle>>;
+
+impl World {
+    /// Returns the verdict on the failure of the current machine.
+    pub(super) fn predict_failure(&self) -> Prediction {
+        let (Some((_, cluster)), Some(daemon)) = (&self.truth, &self.here.daemon) else {
+            return Prediction::new();
+        };
+        let none = DownNodes::new();
+        let layout = Layout::new(cluster, &none);
+        let owners = layout.services().filter(|(_, spec)| spec.container.network_owner().is_none());
+        let mut prediction: Prediction = owners
+            .map(|(project, spec)| (Workload { project: project.clone(), name: spec.name.clone() }, vec![]))
+            .collect();
+        for loss in layout.losses(&daemon.raft.voters().into_iter().collect()) {
+            if loss.node == Some(self.here.id) {
+                prediction.entry(loss.workload).or_default().push(loss.obstacle);
+            } else if loss.node.is_none() {
+                prediction.remove(&loss.workload);
+            }
+        }
+        prediction
+    }
+
+    /// Checks both directions: a promised service serves, and no other one does.
+    pub(super) fn judge_prediction(&mut self, prediction: &Prediction) -> SimResult {
+        let Some((_, cluster)) = &self.truth else { return Ok(()) };
+        for (workload, obstacles) in prediction {
+            let serves = cluster.allocs_of(workload).any(|alloc| {
+                let name = (alloc.id.clone(), alloc.status.incarnation);
+                let container = self.machine(alloc.node).and_then(|it| it.runtime.containers.get(&name));
+                alloc.status.phase == Phase::Healthy && container.is_some_and(|it| it.is_running())
+            });
+            if serves != obstacles.is_empty() {
+                return broken(format!("{workload} serves: {serves}, but the verdict was {obstacles:?}"));
+            }
+            if serves {
+                self.tally.foreseen_survivals += 1;
+            } else {
+                self.tally.foreseen_stops += 1;
+            }
+        }
+        Ok(())
+    }
+}
