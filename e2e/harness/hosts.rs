@@ -216,6 +216,10 @@ impl Hosts {
         self.registry.address()
     }
 
+    pub fn stop_registry(&mut self) {
+        self.registry.stop();
+    }
+
     /// The full name of an image, as all hosts reach it.
     pub fn image(&self, name: &str) -> String {
         format!("{}/{name}", self.registry.address())

@@ -11,6 +11,7 @@ mod addresses;
 mod adoption;
 mod api;
 mod applications;
+mod availability;
 mod backups;
 mod bad_day;
 mod bad_registries;
@@ -128,6 +129,7 @@ pub const CORE: &[Scenario] = &[
     own_data::NOTES,
     like_docker::COMMANDS,
     systemd::SYSTEMD,
+    availability::ANY_SERVER,
     outages::OUTAGES,
     compose::UP,
     compose_data::KEEPS,
@@ -153,6 +155,7 @@ pub const FURTHER: &[Scenario] = &[
     transfers::UNDER_LOAD,
     behind_nat::BEHIND_NAT,
     standbys::SHOP_FAILS_OVER,
+    availability::SNAPSHOTS,
     compose::THREE,
     bad_versions::ROLL_BACK,
     like_docker::LIFECYCLE,
@@ -350,6 +353,7 @@ pub const AREAS: &[(&[&str], &[Scenario])] = &[
             volumes::SHARED,
         ],
     ),
+    (&["actors/clones.rs", "actors/node/clones.rs", "src/fsm/standby.rs"], &[availability::SNAPSHOTS]),
     (&["src/store/", "actors/backups/"], &[backups::ENLARGED]),
     (
         &["src/consensus/", "src/wal/", "actors/raft/"],

@@ -138,8 +138,8 @@ fn out_of_memory(world: &World) -> Result<Vec<String>, Failed> {
 
 fn wildcard(world: &mut World) -> Result<(), Failed> {
     let folder = &world.machine.folder;
-    let names = NameServer::start(folder, "notes.test")?;
-    let acme = AcmeServer::with_resolver(folder, LOOPBACK, LOOPBACK, NameServer::ADDRESS)?;
+    let names = NameServer::start(folder, "notes.test", LOOPBACK)?;
+    let acme = AcmeServer::with_resolver(folder, LOOPBACK, LOOPBACK, &names.address.to_string())?;
     let ca = acme.ca.to_str().or_fail("a path that is text")?;
     let provider = ["--dns-provider", "rfc2136://127.0.0.1", "--dns-key-file", "-"];
     world

@@ -8,6 +8,7 @@
 
 mod anywhere;
 mod audit;
+mod availability;
 mod backups;
 mod certificates;
 mod client;
@@ -17,6 +18,7 @@ mod cron_jobs;
 mod deletions;
 mod devices;
 mod disks;
+mod domains;
 mod first_deploy;
 mod formation;
 mod full_restore;
@@ -42,6 +44,7 @@ mod purge;
 mod random_faults;
 mod recovery;
 mod restarts;
+mod reverts;
 mod rollbacks;
 mod sealed;
 mod secrets;

@@ -1,0 +1,143 @@
+//! Tests the verdict on a node's failure, the requirement of high availability, and the remedies.
+
+use std::fs;
+
+use mill_cli::Exit;
+use mill_drivers::images::ImageConfig;
+use mill_model::{ImageRef, Phase};
+
+use super::client::{Client, compose_nodes, run_test};
+use super::machine::TestNode;
+use super::standbys::problem;
+use super::{pass, secs, until};
+
+const HIGH: &str = "x-mill: {availability: high}\n";
+
+fn image(name: &str) -> ImageRef {
+    format!("registry.test/{name}:v1").parse().unwrap()
+}
+
+/// Returns the index of the machine that has a healthy replica of a service.
+async fn host_of(nodes: &[TestNode], service: &str) -> usize {
+    until("the service is healthy", async || {
+        let cluster = nodes.iter().find(|node| node.is_on()).unwrap().cluster();
+        let mut own = cluster.allocs.values().filter(|it| it.workload.name.as_str() == service);
+        let alloc = own.find(|it| it.status.phase == Phase::Healthy).ok_or("no replica")?;
+        let runs = |node: &TestNode| node.fakes.containers.running().iter().any(|it| it.alloc == alloc.id);
+        nodes.iter().position(runs).ok_or_else(|| "no container".to_owned())
+    })
+    .await
+}
+
+async fn shows(client: &Client, text: &str) {
+    until("the verdict says so", async || {
+        pass(secs(1)).await;
+        let verdict = client.run("status --availability").await.text;
+        verdict.contains(text).then_some(()).ok_or(verdict)
+    })
+    .await;
+}
+
+#[test]
+fn requirement_refuses_each_cause_and_is_only_dropped_by_name() {
+    run_test(async || {
+        let nodes = compose_nodes(3).await;
+        let root = Client::on_node(&nodes[0]);
+        let write = |setting: &str, web: &str| {
+            let services = format!("services: {{web: {{image: registry.test/web:v1, {web}}}}}");
+            root.write("compose.yaml", &format!("{setting}{services}\nvolumes: {{data: {{}}}}"));
+        };
+        for (web, cause) in [
+            ("volumes: ['data:/data']", "web needs the volume data, which is only on that node"),
+            ("volumes: ['/data']", "anonymous volume at /data"),
+            ("volumes: ['./uploads:/data']", "uploads is only on that node"),
+            ("deploy: {update_config: {order: stop-first}}", "web is stop-first"),
+            ("x-mill: {node: node-1}", "no other node can run web"),
+        ] {
+            write(HIGH, web);
+            let refusal = root.expect("up --yes", Exit::Refused).await;
+            assert!(refusal.contains(cause), "{refusal}");
+        }
+
+        write(HIGH, "");
+        root.expect("up", Exit::Ok).await;
+        shows(&root, "notes survives the failure of any one node").await;
+        write("", "");
+        assert!(root.expect("up --yes", Exit::Refused).await.contains("would no longer require"));
+        write("x-mill: {availability: normal}\n", "volumes: ['data:/data']");
+        root.expect("up", Exit::Ok).await;
+        assert!(root.expect("status", Exit::Ok).await.contains("notes stops if node-"));
+    });
+}
+
+#[test]
+fn disposable_service_starts_elsewhere_without_its_registry() {
+    run_test(async || {
+        let mut nodes = compose_nodes(3).await;
+        let config = ImageConfig {
+            volumes: Some([("/data".to_owned(), serde_json::json!({}))].into()),
+            ..ImageConfig::default()
+        };
+        nodes.iter().for_each(|node| node.fakes.images.set_config(&image("redis"), config.clone()));
+        let root = Client::on_node(&nodes[0]);
+        let file =
+            |extra: &str| format!("{HIGH}services: {{cache: {{image: registry.test/redis:v1, {extra}}}}}");
+        root.write("compose.yaml", &file(""));
+        assert!(root.expect("up", Exit::Refused).await.contains("`disposable: /data`"));
+        let copied = file("volumes: ['data:/data'], x-mill: {disposable: /data}");
+        root.write(
+            "compose.yaml",
+            &format!("{copied}\nvolumes: {{data: {{x-mill: {{standby: {{every: 5m}}}}}}}}"),
+        );
+        assert!(root.expect("up", Exit::Refused).await.contains("both disposable and"));
+        root.write("compose.yaml", &file("x-mill: {disposable: /data}"));
+        root.expect("up", Exit::Ok).await;
+        shows(&root, "notes survives").await;
+
+        nodes.iter().for_each(|node| node.fakes.images.lose(&image("redis")));
+        assert!(root.expect("up", Exit::Ok).await.contains("only the nodes have this image"));
+        for _ in 0..3 {
+            let host = host_of(&nodes, "cache").await;
+            nodes[host].lose_power().await;
+            assert_ne!(host_of(&nodes, "cache").await, host);
+            assert!(problem(&nodes[(host + 1) % 3].api(), "availability").await.contains("no quorum"));
+            nodes[host].start().await;
+            shows(&root, "notes survives").await;
+        }
+    });
+}
+
+#[test]
+fn one_command_fails_a_project_over() {
+    run_test(async || {
+        let mut nodes = compose_nodes(3).await;
+        let root = Client::on_node(&nodes[0]);
+        root.write(
+            "compose.yaml",
+            "services:
+  db: {image: registry.test/db:v1, volumes: ['data:/data']}
+  web: {image: registry.test/web:v1, volumes: ['uploads:/uploads']}
+volumes:
+  data: {x-mill: {standby: {every: 30s}}}
+  uploads: {x-mill: {standby: {every: 30s}}}",
+        );
+        root.write("photos/cat", "pixels");
+        root.expect("up db", Exit::Ok).await;
+        root.expect(&format!("volume import notes/uploads {}", root.path("photos").display()), Exit::Ok)
+            .await;
+        root.expect("up", Exit::Ok).await;
+        let home = host_of(&nodes, "db").await;
+        assert_eq!(host_of(&nodes, "web").await, home);
+        shows(&root, &format!("notes needs a command if node-{} fails", home + 1)).await;
+
+        let root = Client::on_node(&nodes[(home + 1) % 3]);
+        root.expect("volume failover --all -p notes --yes", Exit::Refused).await;
+        nodes[home].lose_power().await;
+        pass(secs(30)).await;
+        root.expect("volume failover --all -p notes --yes", Exit::Ok).await;
+        let new = host_of(&nodes, "db").await;
+        assert_eq!(host_of(&nodes, "web").await, new);
+        let uploads = nodes[new].fakes.volumes.directories(&"notes/uploads".parse().unwrap());
+        assert_eq!(fs::read_to_string(uploads[0].join("cat")).unwrap(), "pixels");
+    });
+}
