@@ -288,11 +288,12 @@ impl<'a> DeployContext<'a, '_, '_> {
         let waited_for = |alloc: &&std::sync::Arc<mill_fsm::Alloc>| {
             alloc.is_live() && (alloc.stop.is_none() || alloc.status.phase != Phase::Lost)
         };
-        let live: Vec<AllocId> = mine.filter(waited_for).map(|alloc| alloc.id.clone()).collect();
+        let live: Vec<_> = mine.filter(waited_for).collect();
+        let allocs: Vec<AllocId> = live.iter().filter(|it| it.is_wanted()).map(|it| it.id.clone()).collect();
         if live.is_empty() {
             self.advance(step, StepState::RolledBack, None);
-        } else {
-            self.decision.commands.push(Command::StopAllocs { allocs: live, reason: StopReason::RolledBack });
+        } else if !allocs.is_empty() {
+            self.decision.commands.push(Command::StopAllocs { allocs, reason: StopReason::RolledBack });
         }
     }
 }

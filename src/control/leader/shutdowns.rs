@@ -17,6 +17,9 @@ use super::handover::must_stop_first;
 /// leaves no old container behind.
 const EXIT_WAIT_MAX: Duration = Duration::from_secs(15);
 
+/// A node's clock may be this far ahead of the leader's before its times are ignored. Synchronized clocks differ by far less.
+const CLOCK_LEAD_MAX: Duration = Duration::from_secs(60);
+
 /// Returns true if a replica is withdrawn and signalled, and a start-first update no longer waits for it.
 pub(super) fn is_left_to_finish(alloc: &Alloc, now: Timestamp) -> bool {
     signalled_at(alloc).is_some_and(|at| at.after(EXIT_WAIT_MAX) <= now)
@@ -43,6 +46,10 @@ impl DeployContext<'_, '_, '_> {
         let cluster = self.facts.cluster;
         let exit = |alloc: &Alloc| {
             let Runnable::Service(spec) = cluster.runnables.get(&alloc.version.hash)? else { return None };
+            // The node's own clock has stamped this, and may be far ahead.
+            if alloc.status.since > self.facts.now.after(CLOCK_LEAD_MAX) {
+                return None;
+            }
             if !alloc.is_live() {
                 return Some(alloc.status.since);
             }

@@ -83,3 +83,22 @@ fn deploy_that_finds_no_room_in_time_says_so() {
     };
     assert!(nodes.contains("has only"), "{nodes}");
 }
+
+#[test]
+fn task_of_a_cancelled_deploy_is_told_to_stop_once() {
+    let mut world = World::new();
+    let deploy = world.begin(
+        &project("shop", vec![service("web", "v1", 1, &["job"])], vec![task("job", "v1")]),
+        DeployKind::Deploy,
+    );
+    while world.decide() {}
+    world.apply(Command::CancelDeploy { deploy, outcome: Outcome::Cancelled }).unwrap();
+
+    let mut stops = 0;
+    for _ in 0..5 {
+        stops +=
+            world.decided().commands.iter().filter(|it| matches!(it, Command::StopAllocs { .. })).count();
+        world.decide();
+    }
+    assert_eq!(stops, 1);
+}
