@@ -74,7 +74,7 @@ impl Inner {
     }
 
     /// As [`Self::propose`], but a refusal by the state machine keeps its type.
-    async fn submit(
+    pub(super) async fn submit(
         &self,
         caller: &Caller,
         command: Command,

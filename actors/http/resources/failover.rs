@@ -10,11 +10,12 @@ use mill_control::leader::transfers::{VolumeGroup, ids_of, new_transfer};
 use mill_drivers::error_chain;
 use mill_fsm::presence::Presence;
 use mill_fsm::transfer::TransferKind;
-use mill_fsm::{DataCommand, Rejected};
+use mill_fsm::{DataCommand, DataRefusal, Rejected};
 use mill_model::outage::Reachability;
 use mill_model::{NodeId, Phase, Timestamp, VolumeId};
 use mill_views::View;
 use mill_views::transfers::transfer as describe;
+use tokio::time::{Instant, sleep};
 use tracing::warn;
 
 use crate::refusal::rejected_write;
@@ -57,18 +58,28 @@ async fn preview(Call { server, .. }: Call, id: VolumeId) -> Answer<FailoverPrev
 }
 
 async fn begin(Call { server, caller, .. }: Call, id: VolumeId) -> Answer<Transfer> {
-    let cluster = server.cluster();
-    // A client that was interrupted follows it again.
-    if let Some(active) = cluster.transfer_of(&id).filter(|it| it.is_failover()) {
-        return Ok(describe(&server.view(&cluster), active));
+    let begun = Instant::now();
+    loop {
+        let cluster = server.cluster();
+        // A client that was interrupted follows it again.
+        if let Some(active) = cluster.transfer_of(&id).filter(|it| it.is_failover()) {
+            return Ok(describe(&server.view(&cluster), active));
+        }
+        let Failover { volumes, from, to, .. } = check(&server.view(&cluster), &id)?;
+        let (group, kind) = ((id.project.clone(), volumes), TransferKind::Failover { from });
+        let transfer = new_transfer(cluster.next_transfer(server.now()), group, to, kind);
+        match server.submit(&caller, DataCommand::BeginTransfer(transfer.clone()).into()).await? {
+            // The new standby copy after another volume's failover may have taken this id.
+            Err(Rejected::Data(DataRefusal::Overtaken)) if begun.elapsed() < server.timings.ask_deadline => {
+                sleep(server.timings.actor_delay(1)).await;
+            }
+            Err(rejected) => return Err(rejected_write(&rejected)),
+            Ok(_) => {
+                let cluster = server.readable(|cluster| cluster.transfers.contains_key(&transfer.id)).await?;
+                return Ok(describe(&server.view(&cluster), &transfer));
+            }
+        }
     }
-    let Failover { volumes, from, to, .. } = check(&server.view(&cluster), &id)?;
-    let kind = TransferKind::Failover { from };
-    let transfer = new_transfer(cluster.next_transfer(server.now()), (id.project, volumes), to, kind);
-    let begin = DataCommand::BeginTransfer(transfer.clone()).into();
-    let (cluster, _) =
-        server.write(&caller, begin, |cluster, _| cluster.transfers.contains_key(&transfer.id)).await?;
-    Ok(describe(&server.view(&cluster), &transfer))
 }
 
 async fn confirm(Call { server, caller, cluster, .. }: Call, id: VolumeId) -> Answer<Volume> {
