@@ -334,7 +334,7 @@ pub enum DataCommand {
     RestoreSecrets(ProjectName),
     /// Makes an imported volume the anonymous volume of a replica.
     AssignVolume(VolumeId, ReplicaPath),
-    /// Gives up disposable volumes whose node is lost. Their services create them anew.
+    /// Gives up disposable volumes whose node is lost. Their services create them again.
     Discard(Vec<VolumeId>),
     /// Records that a leader has begun its term, with the state's time before that.
     BeginEpoch {
