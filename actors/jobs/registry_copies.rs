@@ -110,7 +110,10 @@ impl RegistryCopyJob {
             (duty != CopyDuty::None).then_some((image, duty))
         });
         let listed = cluster.registry_copies.iter().filter(|(_, holders)| holders.contains(&here));
-        (duties.collect(), listed.map(|(image, _)| image.clone()).collect())
+        let mut situation = (Duties::new(), BTreeSet::new());
+        situation.0.extend(duties);
+        situation.1.extend(listed.map(|(image, _)| image.clone()));
+        situation
     }
 
     fn due(&self, image: &ImageRef, duty: CopyDuty) -> Option<Instant> {
@@ -142,7 +145,9 @@ impl RegistryCopyJob {
     }
 
     async fn retain(&self, duties: &Duties) -> Result<BTreeSet<ImageRef>, JobError> {
-        let held = self.copies.retain(duties.keys().cloned().collect()).await;
+        let mut wanted = BTreeSet::new();
+        wanted.extend(duties.keys().cloned());
+        let held = self.copies.retain(wanted).await;
         held.map_err(|error| JobError::because("the copies of images can't be updated", &error))
     }
 

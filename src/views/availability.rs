@@ -23,7 +23,8 @@ pub fn verdicts(view: &View<'_>) -> Vec<Verdict> {
     verdicts.retain(|verdict| verdict.required || view.cluster.nodes.len() > 1);
     for verdict in &mut verdicts {
         let own = layout.services().filter(|(project, _)| **project == verdict.project);
-        let images: BTreeSet<_> = own.flat_map(|(_, spec)| spec.container.images()).collect();
+        let mut images = BTreeSet::new();
+        images.extend(own.flat_map(|(_, spec)| spec.container.images()));
         let has_copies = |image| (&view.cluster.holders_of(image) - &view.down).len() >= IMAGE_COPIES;
         let lacking =
             images.into_iter().filter(|image| image.pushed_repository().is_none() && !has_copies(image));
@@ -84,10 +85,11 @@ fn is_required(cluster: &Cluster) -> bool {
 }
 
 fn required_losses(layout: &Layout<'_>, voters: &BTreeSet<NodeId>) -> Vec<Loss> {
-    let required = layout.services().filter(|(_, spec)| spec.requires_high_availability());
-    let required: BTreeSet<_> = required
-        .map(|(project, spec)| (project, spec.container.network_owner().unwrap_or(&spec.name)))
-        .collect();
+    let services = layout.services().filter(|(_, spec)| spec.requires_high_availability());
+    let mut required = BTreeSet::new();
+    required.extend(
+        services.map(|(project, spec)| (project, spec.container.network_owner().unwrap_or(&spec.name))),
+    );
     let mut losses = layout.losses(voters);
     losses.retain(|loss| required.contains(&(&loss.workload.project, &loss.workload.name)));
     losses

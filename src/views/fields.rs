@@ -45,8 +45,8 @@ impl Fields {
 }
 
 fn difference(from: &Fields, to: &Fields) -> Vec<FieldChange> {
-    let old: BTreeMap<&str, &str> = from.0.iter().map(|(name, value)| (&**name, &**value)).collect();
-    let new: BTreeMap<&str, &str> = to.0.iter().map(|(name, value)| (&**name, &**value)).collect();
+    let [old, new]: [BTreeMap<&str, &str>; 2] =
+        [from, to].map(|fields| fields.0.iter().map(|(name, value)| (&**name, &**value)).collect());
     let gone = from.0.iter().filter(|(name, _)| !new.contains_key(&**name));
     let names = to.0.iter().chain(gone).map(|(name, _)| &**name);
     let change = |name: &str| FieldChange {

@@ -1,5 +1,6 @@
 //! Implements the `mill domain` command.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -90,7 +91,8 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &DomainArgs) -> Result
 async fn add(ui: &mut Ui<'_>, api: &Api, args: &AddArgs) -> Result<(), CliError> {
     let ttl_seconds =
         args.ttl.map_or(DEFAULT_TTL_SECONDS, |ttl| u32::try_from(ttl.as_secs()).unwrap_or(u32::MAX));
-    let node_addresses = args.addresses.iter().cloned().collect();
+    let mut node_addresses = BTreeSet::new();
+    node_addresses.extend(args.addresses.iter().cloned());
     let request =
         DomainRequest { name: args.name.clone(), ttl_seconds, node_addresses, replace: args.replace };
     let domain = api.call(ADD, &(), &request).await?;

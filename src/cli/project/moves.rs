@@ -4,7 +4,7 @@
 //! A failed deploy rolls back only some services, which would leave them on different copies. So the users of the directory get
 //! their new config in a deploy of its own, while they are stopped. It starts nothing, so it has no reason to fail.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use futures::future::try_join_all;
@@ -203,8 +203,10 @@ impl DataMoves {
         api: &Api,
         deployment: &mut Deployment,
     ) -> Result<(), CliError> {
+        let mut actions = BTreeMap::new();
+        actions.extend(self.users.iter().map(|name| (name.clone(), RunAction::Stop)));
         let request = DeployRequest {
-            actions: self.users.iter().map(|name| (name.clone(), RunAction::Stop)).collect(),
+            actions,
             only_actions: true,
             watch: None,
             recreate: BTreeSet::new(),
