@@ -139,7 +139,7 @@ pub fn describe(view: &View<'_>, id: &VolumeId) -> Option<Volume> {
         set_aside: vec![],
         moving_to: cluster
             .transfer_of(id)
-            .filter(|it| it.from().is_some())
+            .filter(|it| it.changes_node())
             .map(|it| it.to)
             .or(volume.next_node().filter(|_| !volume.is_deleted))
             .and_then(|to| node_name(cluster, to)),

@@ -56,6 +56,7 @@ use mill_model::spec::defaults::{FIXED_RESOURCES, RESERVATION};
 /// 28. Volumes that become shared while they are used. Histories that keep their releases. The order of slots.
 ///     Origins of data. Deploys that renew anonymous volumes, or name their backups. Pulls before a deploy.
 ///     Records of adoptions. Outdated volumes and epochs. Copies of registry images. Domains. Availability. Disposable volumes.
+///     Moves within a node.
 pub const LEVEL: u32 = 28;
 
 /// The first at which a node may say what it is known by in the mesh.
@@ -304,6 +305,9 @@ pub const DOMAINS: u32 = 28;
 
 /// The first level at which a service can require high availability, and have disposable volumes.
 pub const AVAILABILITY: u32 = 28;
+
+/// The first level at which a volume can get another size by a move within its node.
+pub const LOCAL_MOVES: u32 = 28;
 
 /// Levels before this one have no cluster any more: what they know isn't told apart from it.
 const OLDEST: u32 = 2;

@@ -128,12 +128,17 @@ impl Transfer {
         }
     }
 
-    /// The node that a move leaves.
+    /// The node that has the data of a move. A move that only changes a volume's size has it as its target too.
     pub const fn from(&self) -> Option<NodeId> {
         match self.kind {
             TransferKind::Move { from, .. } => Some(from),
             _ => None,
         }
+    }
+
+    /// Returns true for a move to another node.
+    pub fn changes_node(&self) -> bool {
+        self.from().is_some_and(|from| from != self.to)
     }
 
     pub const fn is_failover(&self) -> bool {

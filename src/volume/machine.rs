@@ -112,7 +112,7 @@ impl VolumeStateMachine {
     pub fn phase(&self, context: &Context<'_>) -> String {
         let cluster = context.cluster;
         let volume = cluster.volumes.get(&self.id);
-        let moving_to = cluster.transfer_of(&self.id).filter(|it| it.from().is_some()).map(|it| it.to);
+        let moving_to = cluster.transfer_of(&self.id).filter(|it| it.changes_node()).map(|it| it.to);
         match (volume, moving_to.or_else(|| volume?.next_node())) {
             (None, _) if cluster.transfer_of(&self.id).is_some() => "new".to_owned(),
             (None, _) => "deleted".to_owned(),

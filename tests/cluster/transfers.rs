@@ -17,7 +17,7 @@ use mill_api::{Api, volumes};
 use mill_drivers::tree::{Walk, archive};
 use mill_drivers::volumes::ReplacedCopies as _;
 use mill_model::limits::REPLACED_KEPT_FOR;
-use mill_model::{NodeName, RoleName};
+use mill_model::{Bytes, NodeName, RoleName};
 
 use super::certificates::{listens, remote};
 use super::test_cluster::TestCluster;
@@ -104,6 +104,38 @@ async fn move_ends_with_the_last_writes_on_the_new_node_though_either_node_is_ki
         assert_eq!(ended(&api, &begun).await.state, TransferState::Done);
         has_rows(&town, to, "during").await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn move_within_the_only_node_gives_a_size_and_keeps_the_last_writes() {
+    let mut town = TestCluster::with_cluster(1, 44).await;
+    let config = r#"project "shop"
+        service "db" { image "db:1"; volume "data" path="/data"; volume "wal" path="/wal"; }"#;
+    town.machines[0].end_of(town.machines[0].begin(config).await.id).await;
+    let rows = only_copy(&town).await.1;
+    fs::write(&rows, "before").unwrap();
+    let size = Some(Bytes(1 << 30));
+    let request = TransferRequest {
+        kind: TransferKind::Move,
+        node: Some(name(0)),
+        size,
+        backup: None,
+        together: false,
+        only_new: false,
+        clean_task: None,
+    };
+
+    let begun = town.machines[0].api().call(BEGIN, &id(), &request).await.unwrap();
+    assert_eq!(begun.volumes, [id().name], "the service's other volume isn't copied");
+    town.machines[0].kill().await;
+    fs::write(&rows, "during").unwrap();
+    town.machines[0].start().await;
+
+    let api = town.machines[0].api();
+    assert_eq!(ended(&api, &begun).await.state, TransferState::Done);
+    has_rows(&town, 0, "during").await;
+    assert_eq!(town.machines[0].cluster().volumes[&id()].size, size);
+    api.call(BEGIN, &id(), &request).await.unwrap_err();
 }
 
 #[tokio::test(start_paused = true)]

@@ -5,6 +5,7 @@ use mill_api::{ApiError, Code};
 use mill_control::leader::transfers::{VolumeGroup, choose_node, group_of, new_transfer, pass_over};
 use mill_control::leader::{DownNodes, coming_spec};
 use mill_fsm::transfer::{self as stored, TransferKind as Kind, TransferStep};
+use mill_fsm::volume::Volume;
 use mill_fsm::{Cluster, DataCommand, DataRefusal, Rejected};
 use mill_model::backup::{SavedVolume, Snapshot};
 use mill_model::limits::{BUDGETED_VOLUME, SCRATCH_BYTES_MIN, TRANSFERS_MAX};
@@ -106,7 +107,8 @@ async fn begin(call: Call, id: VolumeId, request: TransferRequest) -> Answer<Tra
         (TransferKind::Move, _) => {
             let known = known.filter(|volume| !volume.is_deleted);
             let known = known.ok_or_else(|| rejected_write(&Rejected::NoSuchVolume(id.clone())))?;
-            (group_of(&cluster, &id), Kind::Move { from: known.node, is_for_drain: false })
+            let volumes = moved_volumes(&call, (&id, known), asked, request.size)?;
+            (volumes, Kind::Move { from: known.node, is_for_drain: false })
         }
         (kind, Some((backup, others))) => {
             let mut volumes = companions(&cluster, &id, others);
@@ -152,6 +154,23 @@ async fn begin(call: Call, id: VolumeId, request: TransferRequest) -> Answer<Tra
         })
         .await?;
     Ok(show(&call, &transfer).await)
+}
+
+/// Returns the volumes that a move copies. Within a node that is only the one whose size changes.
+fn moved_volumes(
+    call: &Call,
+    (id, volume): (&VolumeId, &Volume),
+    to: Option<NodeId>,
+    size: Option<Bytes>,
+) -> Answer<VolumeGroup> {
+    if to != Some(volume.node) {
+        return Ok(group_of(&call.server.cluster(), id));
+    }
+    if size.is_none() || size == volume.size {
+        return Err(ApiError::new(Code::Conflict, format!("`{id}` is on {} already", volume.node_name))
+            .hint("`mill nodes` lists the others"));
+    }
+    Ok([(id.name.clone(), size)].into())
 }
 
 /// Returns the volumes of these backups with their sizes. One that was deleted stays so, unless the restored volume was too.
@@ -221,7 +240,7 @@ fn check_cloud(call: &Call, id: &VolumeId, request: &TransferRequest) -> Answer<
         _ if !is_cloud || request.kind == TransferKind::Verify => return Ok(()),
         TransferKind::Move => ("it moves without a copy", "use `mill volume move` from this version of Mill"),
         _ if request.size.is_some() => ("its size is set in its config", "leave the size out"),
-        _ if known.is_some_and(mill_fsm::volume::Volume::is_in_place) => return Ok(()),
+        _ if known.is_some_and(Volume::is_in_place) => return Ok(()),
         _ => ("no node has mounted it", "start its service, and try again when `mill why` names no volume"),
     };
     Err(ApiError::new(Code::Conflict, format!("`{id}` is a cloud volume")).because(why).hint(hint))
@@ -268,9 +287,7 @@ fn target(
             failover_hint(cluster, id)
                 .unwrap_or_else(|| format!("`mill volume restore {id}` restores its last backup")),
         ),
-        (Kind::Move { from, .. }, Some((_, name))) if asked == Some(*from) => {
-            conflict(format!("`{id}` is on {name} already"), "`mill nodes` lists the others".to_owned())
-        }
+        (Kind::Move { from, .. }, _) if asked == Some(*from) => Ok(*from),
         (Kind::Restore { .. } | Kind::Import, Some((node, name))) => {
             match asked.is_none_or(|asked| asked == node) {
                 true => Ok(node),

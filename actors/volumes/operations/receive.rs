@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use mill_control::backups::History;
 use mill_drivers::store::{StoreError, StoreTask};
 use mill_drivers::tree::mirror::{Mirror, Original};
-use mill_drivers::volumes::NewCopy;
+use mill_drivers::volumes::{NewCopy, VolumeError};
 use mill_drivers::{error_chain, off_thread};
 use mill_model::backup::find;
 use mill_model::{Bytes, NodeId, Timestamp, TransferId, VolumeId};
@@ -88,7 +88,14 @@ impl Session {
         from: NodeId,
         copy: NewCopy,
     ) -> Result<Self, OperationError> {
-        let directory = node.outside.drivers.volumes.stage(&volume, copy).await.map_err(failed)?;
+        let staged = node.outside.drivers.volumes.stage(&volume, copy).await;
+        let directory = staged.map_err(|error| match error {
+            // That error suggests discarding the present data, which a move needs.
+            VolumeError::NoRoomForCopy { needed, room, .. } => {
+                failed(VolumeError::NoRoom { size: needed, room })
+            }
+            other => failed(other),
+        })?;
         let channel = node.peers.bulk_to(from).map_err(OperationError::unavailable)?;
         let (requests, stream) = mpsc::channel(1);
         let answer = TransfersClient::new(channel).mirror(ReceiverStream::new(stream)).await;

@@ -61,7 +61,7 @@ pub fn choose_node(
     let mut nodes = views(cluster, down);
     for other in cluster
         .active_transfers()
-        .filter(|it| it.from().is_some() && (&it.project, &it.volumes) != (project, volumes))
+        .filter(|it| it.changes_node() && (&it.project, &it.volumes) != (project, volumes))
     {
         if let Some(node) = nodes.iter_mut().find(|node| node.id == other.to) {
             // A move that doesn't fit fails by itself.
@@ -195,7 +195,7 @@ fn next_step(
 ) -> Option<TransferStep> {
     let cluster = facts.cluster;
     let is_away = idle.contains(&transfer.to) || transfer.from().is_some_and(|from| idle.contains(&from));
-    let images = if transfer.from().is_some() { fetch_images(facts, transfer, decision) } else { Ok(true) };
+    let images = if transfer.changes_node() { fetch_images(facts, transfer, decision) } else { Ok(true) };
     match transfer.state {
         // Nodes of version 0.1 begin such a move of a deleted volume.
         _ if transfer.volumes.is_empty() => Some(TransferStep::Fail("the volume is deleted".to_owned())),
@@ -207,7 +207,8 @@ fn next_step(
         TransferState::Copied if !is_away && !cluster.transfer_users(transfer).any(|user| user.is_task) => {
             let group = (&transfer.project, &transfer.volumes);
             let room = || choose_node(cluster, idle, group, |node| pass_over(node != transfer.to)).map(drop);
-            match transfer.from().map_or(Ok(()), |_| room()).and(images) {
+            let has_room = if transfer.changes_node() { room() } else { Ok(()) };
+            match has_room.and(images) {
                 Ok(has_images) => has_images.then_some(TransferStep::Pause),
                 Err(reason) => Some(TransferStep::Fail(cut(reason, VOLUME_REASON_CHARS_MAX))),
             }

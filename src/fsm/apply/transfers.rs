@@ -6,7 +6,7 @@ use crate::alloc::{Alloc, StopReason};
 use crate::cluster::Cluster;
 use crate::command::{ApplyResult, CommandOutput, DataCommand};
 use crate::invariants::ChangedState;
-use crate::level::PRESENCE;
+use crate::level::{LOCAL_MOVES, PRESENCE};
 use crate::presence::Presence;
 use crate::rejected::{DataRefusal, Rejected};
 use crate::transfer::{Leftover, LeftoverKind, Transfer, TransferKind, TransferState, TransferStep};
@@ -88,8 +88,9 @@ impl Cluster {
             };
         };
         let is_there = self.nodes.contains_key(&known.node);
+        let may_move_locally = self.level >= LOCAL_MOVES && known.disk.is_none();
         let is_in_place = match transfer.from() {
-            Some(from) => is_there && known.node == from && from != transfer.to,
+            Some(from) => is_there && known.node == from && (from != transfer.to || may_move_locally),
             None => transfer.is_failover() || !is_there || known.node == transfer.to,
         };
         if known.is_missing() && transfer.from().is_some() {
@@ -158,7 +159,7 @@ impl Cluster {
             return Err(DataRefusal::Overtaken.into());
         }
         let users: Vec<AllocId> = self.transfer_users(transfer).map(|user| user.id.clone()).collect();
-        let reason = if transfer.from().is_some() { StopReason::Moved } else { StopReason::Replaced };
+        let reason = if transfer.changes_node() { StopReason::Moved } else { StopReason::Replaced };
         self.stop_allocs(&users, reason)?;
         self.forget_final_sync(transfer);
         Ok(TransferState::Paused { at: self.time })
@@ -215,7 +216,7 @@ impl Cluster {
         if let Some(old) = self.volumes.get(&id).cloned() {
             let kind = if transfer.is_failover() { LeftoverKind::Diverged } else { LeftoverKind::Copy };
             self.leave_over(Leftover { volume: id.clone(), node: old.node, stamp: old.stamp(), kind });
-            if transfer.from().is_none() {
+            if !transfer.changes_node() {
                 self.record_former_data(&id, &old, self.time.max(transfer.stamp()));
             }
             new.standby = self.standby_after(&id, &new);

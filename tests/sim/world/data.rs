@@ -47,7 +47,7 @@ pub(crate) struct VolumeWorld {
     expected: BTreeMap<(VolumeId, Stamp), Content>,
     /// The stamp and the node of each volume in the last state.
     current: BTreeMap<VolumeId, (Stamp, NodeId)>,
-    /// Data that a restore has replaced, with the stamp of its successor.
+    /// Data that a restore or a move within its node has replaced, with the stamp of its successor.
     replaced: BTreeMap<(VolumeId, Stamp), Stamp>,
     /// True if `mill recover` has dropped committed changes of volumes, after which no promise holds.
     has_lost_history: bool,
@@ -308,6 +308,9 @@ impl World {
         let content = match transfer.map(|transfer| &transfer.kind) {
             Some(TransferKind::Move { .. }) => {
                 self.tally.moves += 1;
+                if transfer.is_some_and(|it| !it.changes_node()) {
+                    replaced.insert(former.clone(), volume.stamp());
+                }
                 self.tally.standby_moves += u64::from(transfer.is_some_and(|it| it.standby.is_some()));
                 expected.get(&former).copied()
             }

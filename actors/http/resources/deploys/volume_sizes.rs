@@ -153,9 +153,12 @@ fn check_change(
     rooms: &mut Rooms,
 ) -> Result<Option<Warning>, ApiError> {
     let (id, has) = (volume.id(), volume.size);
-    let other_way = format!(
-        "or give it the size with a copy: `mill volume backup {id}`, then `mill volume restore {id} --size SIZE`"
-    );
+    let other_way = |size| {
+        format!(
+            "or first copy it into a volume of that size: `mill volume move {id} {} --size {size}`",
+            volume.node
+        )
+    };
     match (has.nonzero(), size) {
         (None, None) => Ok(None),
         (Some(_), None) => Ok(Some(Warning {
@@ -167,12 +170,12 @@ fn check_change(
         (None, Some(size)) => {
             Err(ApiError::new(Code::BadConfig, format!("the volume {id} can't get a size of {size}"))
                 .because("it was created without one, as a directory of its node's disk")
-                .hint(format!("leave the size out, {other_way}")))
+                .hint(format!("leave the size out, {}", other_way(size))))
         }
         (Some(_), Some(size)) if size < has && volume.used.is_some() => {
             Err(ApiError::new(Code::BadConfig, format!("the volume {id} can't shrink from {has} to {size}"))
                 .because("volumes only grow")
-                .hint(format!("give it the size {has}, {other_way}")))
+                .hint(format!("give it the size {has}, {}", other_way(size))))
         }
         (Some(_), Some(size)) => {
             let Some(room) = rooms.get_mut(&volume.node) else { return Ok(None) };

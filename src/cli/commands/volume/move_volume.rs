@@ -12,11 +12,13 @@ use crate::name_args::VolumeArg;
 use crate::ui::Ui;
 use crate::volumes::transfer::{finish, names, request};
 
-/// Move a volume and its services to another node
+/// Move a volume and its services to another node, or change its size
 ///
 /// Copies the files while the services run, stops the services, copies the last changes, and starts them on the new
 /// node. A cloud volume is reattached instead of copied. Other volumes that the services need move too. Ctrl-C leaves
 /// the move running; use `mill volume cancel` to cancel it.
+///
+/// To give a volume a size or to shrink it, name its present node and pass `--size`.
 #[derive(Debug, Args)]
 pub(crate) struct MoveArgs {
     /// The volume, as `PROJECT/NAME`, or as `NAME` in the project's directory
@@ -25,7 +27,7 @@ pub(crate) struct MoveArgs {
     /// Destination node (default: that of its standby copy, else the eligible node with the most free memory)
     node: Option<NodeName>,
 
-    /// Volume size on the new node, such as 10G
+    /// Size of the volume after the move, such as 10G
     #[arg(long)]
     size: Option<Bytes>,
 
@@ -47,7 +49,7 @@ pub(crate) async fn move_volume(
     let id = &args.volume.resolve(invocation)?;
     let volume = api.call(volumes::GET, id, &()).await?;
     if node.as_ref() == Some(&volume.node)
-        && size.is_none()
+        && size.is_none_or(|size| size == volume.size)
         && !volume.node_removed
         && volume.moving_to.is_none()
     {
@@ -67,6 +69,9 @@ pub(crate) async fn move_volume(
     if args.detach {
         return ui.answer(&begun, |it, _| format!("{} is being moved to {}\n", names(it), it.to));
     }
-    ui.say(&format!("copying {} from {} to {}", names(&begun), volume.node, begun.to))?;
+    match size {
+        Some(size) if begun.to == volume.node => ui.say(&format!("copying {id} into a volume of {size}"))?,
+        _ => ui.say(&format!("copying {} from {} to {}", names(&begun), volume.node, begun.to))?,
+    }
     finish(ui, api, id, begun).await
 }
