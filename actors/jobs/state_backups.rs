@@ -50,7 +50,7 @@ impl Job for StateBackups {
                     log.propose(DataCommand::StateSaved(saved).into()).await?;
                 }
                 let summary = format!("saved the state as {}", short_id(&id));
-                log.propose(report(Ok(SavedBackup { id, begun_at, bytes }))).await?;
+                log.propose(report(Ok(SavedBackup { id, begun_at, bytes, pause: None }))).await?;
                 Ok(summary)
             }
             Err(error) => {

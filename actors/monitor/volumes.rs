@@ -6,8 +6,7 @@ use futures::future::join_all;
 use mill_api::backups::{BackupStatus, RunningBackup};
 use mill_api::status::Alarm;
 use mill_api::volumes::{Volume, alarm};
-use mill_control::backups::is_excluded;
-use mill_control::backups::scheduled;
+use mill_control::backups::{is_excluded, long_pause, scheduled};
 use mill_fsm::Cluster;
 use mill_model::{NodeId, NodeName, VolumeId};
 use mill_views::View;
@@ -118,6 +117,7 @@ pub fn describe(view: &View<'_>, id: &VolumeId) -> Option<Volume> {
     });
     let backup = Some(BackupStatus {
         excluded: cluster.backup_store.is_some() && is_excluded(cluster, id, volume),
+        long_pause: long_pause(cluster, id),
         ..backup_status(&volume.backups, scheduled(cluster, id, volume))
     });
     Some(Volume {

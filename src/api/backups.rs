@@ -201,6 +201,12 @@ pub struct BackupStatus {
     /// True if no backup is expected, as with the schedule `never` or in a preview.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub excluded: bool,
+    /// Time for which the last backup has paused the volume's containers, in milliseconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub paused_ms: Option<u64>,
+    /// Describes that pause and its remedy, if it was long.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub long_pause: Option<String>,
 }
 
 /// The progress of a volume's backup.

@@ -108,6 +108,16 @@ pub struct SavedBackup {
     pub id: String,
     pub begun_at: Timestamp,
     pub bytes: Bytes,
+    /// `None` if no container was paused, and below [`crate::level::BACKUP_PAUSES`].
+    pub pause: Option<BackupPause>,
+}
+
+/// The time for which a backup has paused the containers that write to a volume.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct BackupPause {
+    pub milliseconds: u64,
+    /// True if the volume's files were copied in that time, and false if a snapshot was taken.
+    pub copied_files: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

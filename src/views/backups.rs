@@ -2,7 +2,7 @@
 
 use mill_api::backups::{RecoveryFailure, VolumeRecovery};
 use mill_api::doctor::{Check, Finding};
-use mill_control::backups::{unprotected, unsaved_mounts};
+use mill_control::backups::{long_pause, unprotected, unsaved_mounts};
 use mill_fsm::Cluster;
 use mill_model::{Timestamp, VolumeId};
 
@@ -30,6 +30,7 @@ pub(crate) fn notes(cluster: &Cluster, now: Timestamp) -> Vec<String> {
         .chain(failures)
         .chain(unprotected_note(cluster, now))
         .chain(mounts_note(cluster))
+        .chain(cluster.volumes.keys().filter_map(|id| long_pause(cluster, id)).take(VOLUMES_NAMED))
         .collect()
 }
 

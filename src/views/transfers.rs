@@ -117,5 +117,7 @@ pub fn backup_status(status: &mill_fsm::backup::BackupStatus, next_at: Option<Ti
         running: None,
         state_failed: false,
         excluded: false,
+        paused_ms: status.last.as_ref().and_then(|last| Some(last.pause?.milliseconds)),
+        long_pause: None,
     }
 }

@@ -178,9 +178,11 @@ pub enum BackupOperation {
     },
     /// Waits until few enough other backups of this node copy or upload.
     AwaitTurn,
-    /// Creates an empty local copy of each volume.
+    /// Prepares a snapshot of each volume that can have one, and an empty local copy of the others. Replies with
+    /// [`Reply::FileCopies`].
     CreateCopies,
-    /// Updates the local copies. The last pass fails if it takes longer than containers may be paused.
+    /// Updates the local copies. For a snapshot it writes cached data to disk, and the last pass takes the snapshot. The last pass
+    /// fails if it takes longer than containers may be paused.
     Pass {
         is_last: bool,
     },
@@ -212,6 +214,8 @@ pub enum Reply {
     Copied(Bytes),
     Backups(BTreeMap<VolumeId, String>),
     Mounted(BTreeSet<VolumeId>),
+    /// The volumes whose files are copied for a backup.
+    FileCopies(BTreeSet<VolumeId>),
     /// The writers that were started with the volumes so far. `None` while one is being started.
     Starts(Option<u64>),
     Containers(Vec<ContainerName>),

@@ -11,8 +11,8 @@ pub(crate) struct LivePasses {
     count: usize,
     /// Uptime at which the last pass began.
     begun_at: Option<Duration>,
-    /// Duration of the pass before the last one.
-    previous: Option<Duration>,
+    /// Duration of the last complete pass.
+    last: Option<Duration>,
 }
 
 impl LivePasses {
@@ -21,7 +21,11 @@ impl LivePasses {
         let Some(begun_at) = self.begun_at.replace(context.uptime) else { return true };
         let took = context.uptime.saturating_sub(begun_at);
         self.count += 1;
-        let shrinks = self.previous.replace(took).is_none_or(|previous| took < previous * 3 / 4);
+        let shrinks = self.last.replace(took).is_none_or(|previous| took < previous * 3 / 4);
         took > context.timings.quick_pass && shrinks && self.count < LIVE_PASSES_MAX
+    }
+
+    pub(crate) fn last_duration(&self) -> Duration {
+        self.last.unwrap_or_default()
     }
 }

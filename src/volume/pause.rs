@@ -33,6 +33,9 @@ enum WatchStep {
 pub(crate) struct PausedPass {
     watch: StartWatch,
     step: Step,
+    /// Uptime at which the writers were listed, just before their pause.
+    listed_at: Duration,
+    pause: Duration,
 }
 
 enum Step {
@@ -88,7 +91,12 @@ impl StartWatch {
 
 impl PausedPass {
     pub(crate) const fn new(volumes: BTreeSet<VolumeId>) -> Self {
-        Self { watch: StartWatch::new(volumes), step: Step::BeginWatch }
+        Self {
+            watch: StartWatch::new(volumes),
+            step: Step::BeginWatch,
+            listed_at: Duration::ZERO,
+            pause: Duration::ZERO,
+        }
     }
 
     /// `pass` is the operation that copies the last changes.
@@ -103,6 +111,11 @@ impl PausedPass {
         }))
     }
 
+    /// Returns the time for which the writers were paused, including the calls that paused and resumed them.
+    pub(crate) const fn pause(&self) -> Duration {
+        self.pause
+    }
+
     pub(crate) const fn is_copying(&self) -> bool {
         matches!(self.step, Step::Pass)
     }
@@ -111,10 +124,16 @@ impl PausedPass {
         self.step = match (&self.step, reply) {
             (Step::BeginWatch, reply) if self.watch.finish(context, &reply) => Step::ListWriters,
             (Step::BeginWatch, _) => Step::BeginWatch,
-            (Step::ListWriters, Reply::Containers(running)) => Step::Freeze(running),
+            (Step::ListWriters, Reply::Containers(running)) => {
+                self.listed_at = context.uptime;
+                Step::Freeze(running)
+            }
             (Step::Freeze(_), _) => Step::Pass,
             (Step::Pass, _) => Step::Thaw,
-            (Step::Thaw, Reply::Found(true)) => Step::CheckStarts,
+            (Step::Thaw, Reply::Found(true)) => {
+                self.pause = context.uptime.saturating_sub(self.listed_at);
+                Step::CheckStarts
+            }
             (Step::CheckStarts, reply) if self.watch.is_quiet(&reply) => return Some(Outcome::Intact),
             _ => return Some(Outcome::Disturbed),
         };

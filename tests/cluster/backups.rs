@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use mill_api::backups::{
     BackupPhase, BackupStatus, CANCEL, LIST, REQUEST, SET_SCHEDULE, SET_STORE, STORE, ScheduleChange, Store,
@@ -269,5 +270,29 @@ fn late_cancel_says_that_the_restore_has_replaced_the_data() {
             after.contains("has replaced the data") && after.contains("mill volume revert notes/data"),
             "{after}"
         );
+    });
+}
+
+#[test]
+fn long_pause_is_reported_with_a_command_that_gives_the_volume_a_size() {
+    run_test(async || {
+        let node = only_node().await;
+        let store = tempfile::tempdir().unwrap();
+        set_store(&node.api(), &store).await;
+        let client = Client::on_node(&node);
+        client.write("compose.yaml", TWO_VOLUMES);
+        client.expect("up", Exit::Ok).await;
+
+        node.fakes.containers.slow_down(Duration::from_millis(1100));
+        let warning = client.expect("volume backup data", Exit::Ok).await;
+        node.fakes.containers.slow_down(Duration::ZERO);
+        let name = node.cluster().volumes[&"notes/data".parse::<VolumeId>().unwrap()].node_name.clone();
+        let remedy = format!("volume move notes/data {name} --size");
+        assert!(warning.contains("paused its containers") && warning.contains(&remedy), "{warning}");
+        assert!(client.expect("status", Exit::Ok).await.contains(&remedy));
+
+        let moved = client.expect(&format!("{remedy} 1G"), Exit::Ok).await;
+        let status = client.expect("status", Exit::Ok).await;
+        assert!(!status.contains("paused its containers"), "{moved}{status}");
     });
 }

@@ -90,7 +90,10 @@ impl Backup {
                 self.enter(BackupPhase::Queued);
                 self.slot = Some(slots.acquire().await);
             }
-            BackupOperation::CreateCopies => self.create_copies(node).await?,
+            BackupOperation::CreateCopies => {
+                self.create_copies(node).await?;
+                return Ok(Reply::FileCopies(self.mounts.keys().cloned().collect()));
+            }
             BackupOperation::Pass { is_last } => self.pass(node, is_last).await?,
             BackupOperation::Upload => return self.upload(node).await,
             BackupOperation::Retract(ids) => forget(node, ids).await?,
@@ -181,7 +184,7 @@ impl Backup {
         let saved = snapshots.iter().filter_map(|it| {
             Some((
                 it.volume()?.id.clone(),
-                SavedBackup { id: it.id.clone(), begun_at: it.at, bytes: it.bytes },
+                SavedBackup { id: it.id.clone(), begun_at: it.at, bytes: it.bytes, pause: None },
             ))
         });
         let reply = Reply::Saved(saved.collect());

@@ -64,12 +64,18 @@ pub(crate) async fn save(
         ui.say("warning: the store lacks the cluster's current state or an image; `mill status` shows why")?;
     }
     let volumes = api.volumes().await.unwrap_or_default();
-    let others = volumes.iter().filter(|other| {
-        other.project == id.project
-            && other.name != id.name
-            && other.backup.as_ref().is_some_and(|it| it.last_at == status.last_at)
+    let together = volumes.iter().filter(|volume| {
+        volume.project == id.project && volume.backup.as_ref().is_some_and(|it| it.last_at == status.last_at)
     });
-    let others = others.map(volumes::Volume::id).collect();
+    let mut others = vec![];
+    for volume in together {
+        if let Some(pause) = volume.backup.as_ref().and_then(|it| it.long_pause.as_ref()) {
+            ui.say(&format!("warning: {pause}"))?;
+        }
+        if volume.name != id.name {
+            others.push(volume.id());
+        }
+    }
     Ok((status, others))
 }
 

@@ -5,6 +5,7 @@
 
 mod before_deploy;
 mod history;
+mod pauses;
 pub mod recovery;
 mod schedule;
 pub mod verification;
@@ -22,6 +23,7 @@ use mill_model::{Timestamp, Timings, VolumeId};
 
 pub use before_deploy::due_before;
 pub use history::History;
+pub use pauses::{long_pause, pause_remedy};
 pub use schedule::{is_excluded, unprotected, unsaved_mounts};
 use schedule::{is_uncleaned, schedule_of};
 

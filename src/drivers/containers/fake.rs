@@ -285,6 +285,10 @@ impl Containers for FakeContainers {
     }
 
     async fn pause(&self, name: &ContainerName) -> Result<(), ContainerError> {
+        let delay = self.state().slow;
+        if !delay.is_zero() {
+            tokio::time::sleep(delay).await;
+        }
         self.live(name, |fake| fake.is_paused = true)
     }
 

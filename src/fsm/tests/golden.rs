@@ -29,7 +29,7 @@ use mill_model::{
 use super::full_project::everything;
 use super::*;
 use crate::DataCommand;
-use crate::backup::{BackupFailure, BackupStore, SavedBackup, StateSaved, StorePruned};
+use crate::backup::{BackupFailure, BackupPause, BackupStore, SavedBackup, StateSaved, StorePruned};
 use crate::image::pushed;
 use crate::keys::{CaRotation, KeyRotation, ResealedValues, SealedClusterKey};
 use crate::level::LEVEL;
@@ -301,6 +301,7 @@ fn transfers_data(author: &mut Author) {
         steps.into_iter().for_each(|step| author.writes(4, DataCommand::AdvanceTransfer(id, step).into()));
     }
     assert_eq!((author.cluster.volumes[&volume].node, author.cluster.leftovers.len()), (NodeId(2), 3));
+    let pause = Some(BackupPause { milliseconds: 1500, copied_files: true });
     let trouble = || Some("a file is missing".to_owned());
     let failure = BackupFailure { begun_at: at, ended_at: at, reason: "no room".to_owned() };
     for command in [
@@ -309,7 +310,7 @@ fn transfers_data(author: &mut Author) {
         DataCommand::SetStore(Some(Box::new(store))),
         DataCommand::ReportBackup {
             volume: Some(volume.clone()),
-            result: Ok(SavedBackup { id: backup, begun_at: at, bytes }),
+            result: Ok(SavedBackup { id: backup, begun_at: at, bytes, pause }),
         },
         DataCommand::ReportBackup { volume: None, result: Err(failure) },
         DataCommand::CancelBackup(volume.clone()),

@@ -6,8 +6,8 @@ use mill_protos::v1 as pb;
 use super::Wire;
 use super::read::{Malformed, each, text, time};
 use crate::backup::{
-    BackupFailure, BackupStatus, BackupStore, FailedVerification, SavedBackup, StateSaved, StorePruned,
-    StoreSchedule, StoreStatus, StoreVerified,
+    BackupFailure, BackupPause, BackupStatus, BackupStore, FailedVerification, SavedBackup, StateSaved,
+    StorePruned, StoreSchedule, StoreStatus, StoreVerified,
 };
 
 impl Wire for BackupStore {
@@ -156,12 +156,17 @@ impl Wire for SavedBackup {
     type Message = pb::SavedBackup;
 
     fn wire(&self) -> pb::SavedBackup {
-        pb::SavedBackup { id: self.id.clone(), begun_at_ms: self.begun_at.0, bytes: self.bytes.0 }
+        let pause = self
+            .pause
+            .map(|it| pb::BackupPause { duration_ms: it.milliseconds, copied_files: it.copied_files });
+        pb::SavedBackup { id: self.id.clone(), begun_at_ms: self.begun_at.0, bytes: self.bytes.0, pause }
     }
 }
 
 pub(super) fn saved(message: pb::SavedBackup) -> SavedBackup {
-    SavedBackup { id: message.id, begun_at: time(message.begun_at_ms), bytes: Bytes(message.bytes) }
+    let pause =
+        message.pause.map(|it| BackupPause { milliseconds: it.duration_ms, copied_files: it.copied_files });
+    SavedBackup { id: message.id, begun_at: time(message.begun_at_ms), bytes: Bytes(message.bytes), pause }
 }
 
 impl Wire for BackupFailure {

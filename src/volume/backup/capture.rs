@@ -4,9 +4,12 @@
 //! their writers paused.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
+use mill_control::backups::pause_remedy;
 use mill_fsm::Cluster;
-use mill_fsm::backup::SavedBackup;
+use mill_fsm::backup::{BackupPause, SavedBackup};
+use mill_fsm::level::BACKUP_PAUSES;
 use mill_model::VolumeId;
 
 use super::BackupError;
@@ -16,6 +19,10 @@ use crate::passes::LivePasses;
 use crate::pause::{Outcome, PausedPass, StartWatch, writers};
 use crate::runner::Next;
 
+/// The writers aren't paused if the last pass took more than this percentage of the longest pause. It is above 100 because a pass
+/// is faster when it has the disk to itself.
+const HOPELESS_PASS_PERCENT: u32 = 150;
+
 pub(super) type SavedVolumes = BTreeMap<VolumeId, SavedBackup>;
 
 pub(super) struct Capture {
@@ -24,6 +31,9 @@ pub(super) struct Capture {
     step: Step,
     /// Protects an upload in place.
     watch: StartWatch,
+    /// The volumes whose files are copied, because they can't have a snapshot.
+    file_copies: BTreeSet<VolumeId>,
+    pause: Option<Duration>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -55,27 +65,32 @@ impl Capture {
         } else {
             (Method::LocalCopy, Step::CreateCopies)
         };
-        Self { watch: StartWatch::new(volumes.clone()), volumes, method, step }
+        let watch = StartWatch::new(volumes.clone());
+        Self { volumes, method, step, watch, file_copies: BTreeSet::new(), pause: None }
     }
 
-    pub(super) fn next(&mut self, context: &Context<'_>) -> Next {
+    pub(super) fn next(&mut self, context: &Context<'_>) -> Result<Next, BackupError> {
         if let Step::Copy(passes) = &mut self.step
             && !passes.begin_another(context)
         {
+            let took = passes.last_duration();
+            if took > context.timings.backup_pause_max * HOPELESS_PASS_PERCENT / 100 {
+                return Err(self.too_slow(context, took));
+            }
             self.step = Step::LastPass(PausedPass::new(self.volumes.clone()));
         }
-        Next::Run(Operation::Backup(match &self.step {
+        Ok(Next::Run(Operation::Backup(match &self.step {
             Step::CreateCopies => BackupOperation::CreateCopies,
             Step::Copy(_) => BackupOperation::Pass { is_last: false },
             Step::LastPass(pass) => {
-                return pass.next(context, Operation::Backup(BackupOperation::Pass { is_last: true }));
+                return Ok(pass.next(context, Operation::Backup(BackupOperation::Pass { is_last: true })));
             }
-            Step::BeginWatch | Step::CheckUpload(_) => return self.watch.next(context),
+            Step::BeginWatch | Step::CheckUpload(_) => return Ok(self.watch.next(context)),
             Step::Upload => BackupOperation::Upload,
             Step::Retract(saved) => {
                 BackupOperation::Retract(saved.values().map(|it| it.id.clone()).collect())
             }
-        }))
+        })))
     }
 
     /// Returns the backups once they are complete.
@@ -86,11 +101,17 @@ impl Capture {
     ) -> Result<Option<SavedVolumes>, BackupError> {
         let is_in_place = self.method == Method::InPlace;
         self.step = match (std::mem::replace(&mut self.step, Step::Upload), reply) {
-            (Step::CreateCopies, _) => Step::Copy(LivePasses::default()),
+            (Step::CreateCopies, Reply::FileCopies(volumes)) => {
+                self.file_copies = volumes;
+                Step::Copy(LivePasses::default())
+            }
             (step @ Step::Copy(_), _) => step,
             (Step::LastPass(mut pass), reply) => match pass.finish(context, reply) {
                 None => Step::LastPass(pass),
-                Some(Outcome::Intact) => Step::Upload,
+                Some(Outcome::Intact) => {
+                    self.pause = Some(pass.pause());
+                    Step::Upload
+                }
                 Some(Outcome::Disturbed) => return Err(BackupError::Disturbed),
             },
             (Step::BeginWatch, reply) if !self.watch.finish(context, &reply) => Step::BeginWatch,
@@ -100,7 +121,10 @@ impl Capture {
                 Step::CreateCopies
             }
             (Step::Upload, Reply::Saved(saved)) if is_in_place => Step::CheckUpload(saved),
-            (Step::Upload, Reply::Saved(saved)) => return Ok(Some(saved)),
+            (Step::Upload, Reply::Saved(mut saved)) => {
+                self.record_pause(context.cluster, &mut saved);
+                return Ok(Some(saved));
+            }
             (Step::CheckUpload(saved), reply) if self.watch.is_quiet(&reply) => return Ok(Some(saved)),
             (Step::CheckUpload(saved), _) => Step::Retract(saved),
             _ => return Err(BackupError::Disturbed),
@@ -113,5 +137,63 @@ impl Capture {
         self.method == Method::InPlace
             && matches!(self.step, Step::Upload)
             && !writers(cluster, &self.volumes).is_empty()
+    }
+
+    fn record_pause(&self, cluster: &Cluster, saved: &mut SavedVolumes) {
+        let Some(pause) = self.pause else { return };
+        if cluster.level < BACKUP_PAUSES {
+            return;
+        }
+
+        let milliseconds = u64::try_from(pause.as_millis()).unwrap_or(u64::MAX);
+        for (id, backup) in saved {
+            backup.pause = Some(BackupPause { milliseconds, copied_files: self.file_copies.contains(id) });
+        }
+    }
+
+    fn too_slow(&self, context: &Context<'_>, took: Duration) -> BackupError {
+        let cause = self.file_copies.first().or_else(|| self.volumes.first());
+        let remedy = cause.map(|id| pause_remedy(context.cluster, id, self.file_copies.contains(id)));
+        BackupError::TooSlow {
+            took,
+            limit: context.timings.backup_pause_max,
+            remedy: remedy.unwrap_or_default(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mill_model::{NodeId, Timestamp, Timings};
+
+    use super::*;
+
+    /// Returns what follows live passes that each take so many seconds.
+    fn after_passes_of(seconds: u64) -> Result<Next, BackupError> {
+        let cluster = Cluster::default();
+        let mut context = Context {
+            cluster: &cluster,
+            node: NodeId(1),
+            now: Timestamp(0),
+            uptime: Duration::ZERO,
+            timings: &Timings::default(),
+            is_sealed: false,
+            disks: &BTreeMap::new(),
+        };
+        let mut capture = Capture::new(&cluster, ["shop/data".parse().unwrap()].into());
+        capture.step = Step::Copy(LivePasses::default());
+        loop {
+            let next = capture.next(&context)?;
+            if !matches!(capture.step, Step::Copy(_)) {
+                return Ok(next);
+            }
+            context.uptime += Duration::from_secs(seconds);
+        }
+    }
+
+    #[test]
+    fn writers_are_not_paused_if_the_last_pass_was_far_longer_than_a_pause_may_be() {
+        assert!(matches!(after_passes_of(25), Ok(Next::Run(Operation::Writers(_)))));
+        assert!(matches!(after_passes_of(31), Err(BackupError::TooSlow { .. })));
     }
 }

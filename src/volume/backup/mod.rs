@@ -6,6 +6,7 @@ mod capture;
 mod schedule;
 
 use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
 
 use mill_control::backups::is_wanted;
 use mill_fsm::backup::{BackupFailure, SavedBackup};
@@ -64,6 +65,11 @@ enum BackupError {
     NotRunning(Workload),
     #[error("a container has started or ended while its files were read")]
     Disturbed,
+    #[error(
+        "its latest changes took {} s to copy, and containers are paused for at most {} s, so they weren't paused; {remedy}",
+        .took.as_secs(), .limit.as_secs()
+    )]
+    TooSlow { took: Duration, limit: Duration, remedy: String },
 }
 
 impl From<BackupError> for OperationError {
@@ -168,7 +174,7 @@ impl Attempt {
                 BackupOperation::AwaitTurn
             }
             Step::AwaitTurn => BackupOperation::AwaitTurn,
-            Step::Capture(capture) => return Ok(capture.next(context)),
+            Step::Capture(capture) => return Ok(capture.next(context)?),
             Step::AwaitState => {
                 if !self.is_state_saved(context.cluster) {
                     return Ok(Next::Wait("waiting for the backup of the cluster state"));

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use mill_fsm::DataCommand;
 use mill_fsm::backup::{
-    BackupFailure, BackupStore, FailedVerification, SavedBackup, StateSaved, StoreSchedule, StoreVerified,
+    BackupFailure, BackupPause, BackupStore, FailedVerification, SavedBackup, StateSaved, StoreSchedule,
+    StoreVerified,
 };
 use mill_model::backup::{SavedVolume, Snapshot, Subject};
 use mill_model::spec::BackupPolicy;
@@ -12,7 +13,9 @@ use mill_model::{Digest, VolumeId};
 
 use super::volumes::{deploy, mounting, three_nodes};
 use super::*;
-use crate::backups::{History, due, prune_grace, set_of, state_due, troubles, unprotected, verification};
+use crate::backups::{
+    History, due, long_pause, prune_grace, set_of, state_due, troubles, unprotected, verification,
+};
 
 fn id(name: &str) -> VolumeId {
     format!("shop/{name}").parse().unwrap()
@@ -105,7 +108,10 @@ fn backup_is_due_by_its_last_success_and_reported_when_it_fails_or_is_late() {
     let failure = BackupFailure { begun_at: hour(3), ended_at: hour(4), reason: "disk full".to_owned() };
     report(&mut world, Err(failure));
     assert_eq!(look(&world, 4), (Some(hour(4).after(timings.backup_retry)), "shop/x: disk full".to_owned()));
-    report(&mut world, Ok(SavedBackup { id: "ab".to_owned(), begun_at: hour(80), bytes: Bytes(1) }));
+    report(
+        &mut world,
+        Ok(SavedBackup { id: "ab".to_owned(), begun_at: hour(80), bytes: Bytes(1), pause: None }),
+    );
     assert_eq!(look(&world, 80), (Some(hour(99)), String::new()));
 }
 
@@ -140,7 +146,7 @@ fn default_schedule_saves_the_volume_of_an_undeployed_project_once_and_expires_n
     let schedule =
         StoreSchedule { backups: Some("0 2 * * *".to_owned()), keep: 1, ..StoreSchedule::default() };
     world.apply(DataCommand::SetSchedule(schedule).into()).unwrap();
-    let last = SavedBackup { id: "ab".to_owned(), begun_at: hour(1), bytes: Bytes(1) };
+    let last = SavedBackup { id: "ab".to_owned(), begun_at: hour(1), bytes: Bytes(1), pause: None };
     world.apply(DataCommand::ReportBackup { volume: Some(id("x")), result: Ok(last) }.into()).unwrap();
     world.begin(&project("shop", vec![], vec![]), DeployKind::Undeploy);
     world.settle("shop/a");
@@ -156,7 +162,7 @@ fn default_schedule_saves_the_volume_of_an_undeployed_project_once_and_expires_n
 #[test]
 fn requested_backup_protects_a_volume_for_about_a_week() {
     let mut world = with_policies(vec![]);
-    let last = SavedBackup { id: "ab".to_owned(), begun_at: hour(1), bytes: Bytes(1) };
+    let last = SavedBackup { id: "ab".to_owned(), begun_at: hour(1), bytes: Bytes(1), pause: None };
     world.apply(DataCommand::ReportBackup { volume: Some(id("x")), result: Ok(last) }.into()).unwrap();
     assert_eq!([7, 9].map(|days| unprotected(&world.cluster, hour(24 * days)).len()), [1, 2]);
 }
@@ -166,7 +172,7 @@ fn failed_verification_is_repeated_alone_after_a_new_backup_or_a_day() {
     let mut world = with_policies(vec![]);
     let timings = Timings::default();
     let report = |world: &mut World, at| {
-        let last = SavedBackup { id: "ab".to_owned(), begun_at: hour(at), bytes: Bytes(1) };
+        let last = SavedBackup { id: "ab".to_owned(), begun_at: hour(at), bytes: Bytes(1), pause: None };
         world.apply(DataCommand::ReportBackup { volume: Some(id("x")), result: Ok(last) }.into()).unwrap();
     };
     assert_eq!(verification::due(&world.cluster, &timings), None);
@@ -211,7 +217,7 @@ fn prune_spares_the_data_of_a_backup_that_has_been_due_for_days() {
 #[test]
 fn state_is_due_soon_after_a_deploy_and_hourly_otherwise() {
     let mut world = with_policies(vec![]);
-    let last = SavedBackup { id: "ab".to_owned(), begun_at: hour(1), bytes: Bytes(1) };
+    let last = SavedBackup { id: "ab".to_owned(), begun_at: hour(1), bytes: Bytes(1), pause: None };
     world.apply(DataCommand::ReportBackup { volume: None, result: Ok(last) }.into()).unwrap();
     let next = |world: &World| state_due(&world.cluster, hour(1), &Timings::default()).unwrap();
     assert_eq!(next(&world), hour(2));
@@ -299,4 +305,25 @@ fn burst_of_deploys_expires_no_hourly_state_and_no_image_that_one_runs() {
     all.extend((2..=48).map(|at| state(at, "2")));
     all.extend((0..21).map(|number| Snapshot { id: format!("burst{number}"), ..state(49, "3") }));
     assert_eq!(History::new(&world.cluster, &all).expired_states(), ["burst0", "state1", "old0"]);
+}
+
+#[test]
+fn long_pause_is_blamed_on_the_volumes_whose_files_were_copied() {
+    let mut world = with_policies(vec![]);
+    for (milliseconds, copied, blamed) in [
+        (1000, [true, true], ""),
+        (1001, [true, true], "xy"),
+        (5000, [false, true], "y"),
+        (5000, [false, false], "xy"),
+    ] {
+        for (name, copied_files) in ["x", "y"].into_iter().zip(copied) {
+            let pause = Some(BackupPause { milliseconds, copied_files });
+            let saved = SavedBackup { id: "ab".to_owned(), begun_at: hour(1), bytes: Bytes(1), pause };
+            world
+                .apply(DataCommand::ReportBackup { volume: Some(id(name)), result: Ok(saved) }.into())
+                .unwrap();
+        }
+        let named = ["x", "y"].into_iter().filter(|name| long_pause(&world.cluster, &id(name)).is_some());
+        assert_eq!(named.collect::<String>(), blamed, "{milliseconds} ms, copied: {copied:?}");
+    }
 }

@@ -34,9 +34,11 @@ impl World {
             }
             BackupOperation::RunCommand { .. }
             | BackupOperation::AwaitTurn
-            | BackupOperation::CreateCopies
             | BackupOperation::Retract(_)
             | BackupOperation::Expire => done,
+            BackupOperation::CreateCopies => {
+                Progress::reply(Reply::FileCopies(backup.mounts.keys().cloned().collect()))
+            }
             BackupOperation::Pass { .. } => match self.read_volumes(running, &backup) {
                 Ok(read) => {
                     backup.copies = Some(read);
@@ -88,7 +90,7 @@ impl World {
 
     fn store_backup(&mut self, backup: &Backup, read: Vec<Content>) -> Reply {
         let id = self.number().to_string();
-        let saved = SavedBackup { id: id.clone(), begun_at: Timestamp(0), bytes: Bytes(1) };
+        let saved = SavedBackup { id: id.clone(), begun_at: Timestamp(0), bytes: Bytes(1), pause: None };
         let stored = StoredBackup {
             volumes: backup.mounts.keys().cloned().zip(read).collect(),
             at_least: backup.mounts.iter().map(|(id, (_, content))| (id.clone(), *content)).collect(),
