@@ -29,6 +29,8 @@ pub(crate) struct Source {
     pub(crate) directory: PathBuf,
     pub(crate) name: PathBuf,
     pub(crate) change_times: Option<PathBuf>,
+    /// The instant of the files, if they are in a device-mapper snapshot.
+    pub(crate) taken_at: Option<mill_model::Timestamp>,
     pub(crate) sparse_files: SparseFiles,
     pub(crate) watch: Arc<Watch>,
 }
@@ -99,7 +101,8 @@ impl Source {
         times: Option<&mut ChangeTimes>,
     ) -> io::Result<Vec<ReadSourceEntry<Content>>> {
         let original = times.and_then(|times| times.of(found.entry.path.strip_prefix(&self.name).ok()?));
-        let node = node(&found, original.unwrap_or((found.metadata.ctime(), found.metadata.ctime_nsec())))?;
+        let changed = original.unwrap_or((found.metadata.ctime(), found.metadata.ctime_nsec()));
+        let node = node(&found, self.taken_at.map_or(changed, |at| recorded_change_time(changed, at)))?;
         let path = found.entry.path;
         let Some(file) = found.file.map(Arc::new) else {
             return Ok(vec![ReadSourceEntry { path, node, open: None }]);
@@ -123,6 +126,15 @@ impl Source {
         self.sparse_files.insert(path, node, ranges);
         Ok(entries)
     }
+}
+
+/// Returns the change time to record for a file of a snapshot. A write just after the snapshot can leave the same time as one just
+/// before it, because some file systems count whole seconds. Such a file gets a time that makes the next backup read it again.
+fn recorded_change_time(changed: (i64, i64), taken_at: mill_model::Timestamp) -> (i64, i64) {
+    let milliseconds = i64::try_from(taken_at.0).unwrap_or(i64::MAX);
+    let seconds = milliseconds / 1000;
+    // The kernel's clock for files lags by up to a tick, which may cross into the previous second.
+    if changed.0 < seconds - 1 { changed } else { (seconds, milliseconds % 1000 * 1_000_000 + 1) }
 }
 
 /// Leaves out what differs between two copies of a tree and isn't needed, so that unchanged directories aren't saved again.
@@ -196,5 +208,18 @@ impl Links {
             extended: extended.collect(),
         };
         Some(Entry { path: path.to_owned(), kind, attributes })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn file_that_changed_just_before_a_snapshot_is_read_again_by_the_next_backup() {
+        let recorded = |changed, taken_at| recorded_change_time(changed, mill_model::Timestamp(taken_at));
+        assert_eq!(recorded((98, 0), 100_300), recorded((98, 0), 900_000));
+        assert_ne!(recorded((100, 0), 100_300), recorded((100, 0), 900_000));
+        assert_ne!(recorded((100, 0), 100_300), recorded((100, 0), 100_800));
     }
 }

@@ -8,6 +8,7 @@ use std::io;
 use std::sync::Arc;
 
 use mill_drivers::store::SaveSource;
+use mill_drivers::volumes::is_snapshot_intact;
 use mill_model::backup::Snapshot;
 use rustic_core::repofile::{SnapshotFile, SnapshotId};
 use rustic_core::{BackupOptions, IndexedIdsStatus, Repository, RusticResult};
@@ -32,14 +33,27 @@ pub(crate) fn run(
         files = attempt(store, label, &without_parents)?;
     }
     let lost = || store.backend.fatal(io::Error::other("the store has lost data that was just sent to it"));
+    let files = files.ok_or_else(lost)?;
+    check_devices(sources).map_err(|error| store.backend.fatal(error))?;
+
     let mut saved = vec![];
-    for mut file in files.ok_or_else(lost)? {
+    for mut file in files {
         file.id = SnapshotId::default();
         file.id = store.write(&file)?.into();
         saved.extend(snapshots::describe(&file));
     }
     store.require_config()?;
     Ok(saved)
+}
+
+/// Fails if a device-mapper snapshot has overflowed. Its directories may have looked empty since.
+fn check_devices(sources: &[SaveSource]) -> io::Result<()> {
+    for device in sources.iter().filter_map(|source| source.device.as_ref()) {
+        if !is_snapshot_intact(&device.origin)? {
+            return Err(io::Error::other("the volume's snapshot has become invalid"));
+        }
+    }
+    Ok(())
 }
 
 /// Sends the data and returns the snapshot files. `None` if the store lacks some of their data afterwards.
@@ -70,7 +84,7 @@ fn attempt(
 fn archive(
     store: &Store,
     known: &Repository<IndexedIdsStatus>,
-    SaveSource { directory, subject, parent, change_times }: &SaveSource,
+    SaveSource { directory, subject, parent, change_times, device }: &SaveSource,
     draft: SnapshotFile,
 ) -> RusticResult<(SnapshotFile, SparseFiles)> {
     let mut options = BackupOptions::default();
@@ -80,6 +94,7 @@ fn archive(
         directory: directory.clone(),
         name: snapshots::path_of(subject),
         change_times: change_times.clone(),
+        taken_at: device.as_ref().map(|device| device.taken_at),
         sparse_files: SparseFiles::default(),
         watch: Arc::clone(&store.backend.watch),
     };

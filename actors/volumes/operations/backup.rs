@@ -5,21 +5,24 @@ use std::sync::Arc;
 
 use futures::future::try_join_all;
 use mill_api::backups::BackupPhase;
-use mill_control::backups::History;
+use mill_control::backups::{History, pause_remedy};
 use mill_drivers::containers::ContainerError;
+use mill_drivers::error_chain;
 use mill_drivers::store::{SaveSource, StoreError};
 use mill_drivers::volumes::{MountedVolume, VolumeError};
 use mill_fsm::Cluster;
 use mill_fsm::backup::SavedBackup;
 use mill_model::backup::{SavedVolume, Snapshot, StatePosition, Subject};
+use mill_model::text::space;
 use mill_model::volume::ReplicaPath;
-use mill_model::{ContainerName, Timestamp, VolumeId};
+use mill_model::{Bytes, ContainerName, Timestamp, VolumeId};
 use mill_volume::{BackupOperation, OperationError, Reply};
 use thiserror::Error;
 use tokio::time::timeout;
+use tracing::warn;
 
 use super::slots::{BackupSlots, Slot};
-use super::snapshot::LocalCopy;
+use super::snapshot::{FinishedCopy, LocalCopy};
 use super::{failed, storage, store_failed};
 use crate::backups::store::OpenStore;
 use crate::member::MemberContext;
@@ -40,6 +43,8 @@ pub(super) struct Backup {
     slot: Option<Slot>,
     /// In the order of the volumes.
     copies: Vec<LocalCopy>,
+    /// The volumes whose copies aren't snapshots.
+    file_copies: BTreeSet<VolumeId>,
 }
 
 #[derive(Debug, Error)]
@@ -52,12 +57,17 @@ pub(super) enum BackupError {
     Command(#[source] ContainerError),
     #[error("`before` exited with {code}: {output}")]
     CommandFailed { code: u8, output: String },
-    #[error("its files can't be copied on the node's disk")]
+    #[error("its copy or snapshot on the node's disk has failed")]
     Copy(#[from] std::io::Error),
     #[error(
-        "its last changes take longer than {0} s to copy, for which its containers are paused. `pause=#false` with a dump by `before` needs no pause"
+        "its last changes take longer than {seconds} s to copy, for which its containers are paused; {remedy}"
     )]
-    PauseTooLong(u64),
+    PauseTooLong { seconds: u64, remedy: String },
+    #[error(
+        "its snapshot ran out of space during the upload; the volume isn't affected. The node's disk had room for {} of changes: free some space, or schedule the backup for a quieter time",
+        space(.0.0)
+    )]
+    SnapshotFull(Bytes),
 }
 
 impl From<BackupError> for OperationError {
@@ -90,10 +100,7 @@ impl Backup {
                 self.enter(BackupPhase::Queued);
                 self.slot = Some(slots.acquire().await);
             }
-            BackupOperation::CreateCopies => {
-                self.create_copies(node).await?;
-                return Ok(Reply::FileCopies(self.mounts.keys().cloned().collect()));
-            }
+            BackupOperation::CreateCopies => return self.create_copies(node).await,
             BackupOperation::Pass { is_last } => self.pass(node, is_last).await?,
             BackupOperation::Upload => return self.upload(node).await,
             BackupOperation::Retract(ids) => forget(node, ids).await?,
@@ -133,21 +140,35 @@ impl Backup {
         Ok(Reply::Mounted(self.mounts.keys().cloned().collect()))
     }
 
-    async fn create_copies(&mut self, node: &MemberContext) -> Result<(), BackupError> {
+    async fn create_copies(&mut self, node: &MemberContext) -> Result<Reply, BackupError> {
         self.enter(BackupPhase::Copying);
+        let volumes = &*node.outside.drivers.volumes;
         for (id, mounted) in &self.mounts {
-            let directory = node.outside.drivers.volumes.snapshot_directory(id, &mounted.path).await;
+            let snapshot = volumes.prepare_snapshot(id).await.unwrap_or_else(|error| {
+                warn!(volume = %id, error = error_chain(&error), "a backup copies files instead of taking a snapshot");
+                None
+            });
+            if let Some(snapshot) = snapshot {
+                self.copies.push(LocalCopy::Snapshot(snapshot, node.now()));
+                continue;
+            }
+
+            let directory = volumes.snapshot_directory(id, &mounted.path).await;
             let directory = directory.map_err(|source| BackupError::Volume { id: id.clone(), source })?;
-            self.copies.push(LocalCopy::create(mounted, directory).await?);
+            self.copies.push(LocalCopy::of_files(mounted, directory).await?);
+            self.file_copies.insert(id.clone());
         }
-        Ok(())
+        Ok(Reply::FileCopies(self.file_copies.clone()))
     }
 
     async fn pass(&mut self, node: &MemberContext, is_last: bool) -> Result<(), BackupError> {
         let passes = try_join_all(self.copies.drain(..).map(|copy| copy.pass(node.now(), is_last)));
         let limit = node.timings.backup_pause_max;
         self.copies = if is_last {
-            timeout(limit, passes).await.map_err(|_| BackupError::PauseTooLong(limit.as_secs()))??
+            timeout(limit, passes).await.map_err(|_| BackupError::PauseTooLong {
+                seconds: limit.as_secs(),
+                remedy: pause_remedy(&node.cluster(), self.file_copies.first()),
+            })??
         } else {
             passes.await?
         };
@@ -164,15 +185,22 @@ impl Backup {
         let copies = try_join_all(self.copies.drain(..).map(LocalCopy::finish)).await?;
         let history = History::new(&cluster, &self.snapshots);
         let source_of = |(index, (id, mounted)): (usize, (&VolumeId, &MountedVolume))| SaveSource {
-            directory: copies.get(index).map_or_else(|| mounted.path.clone(), |copy| copy.files()),
+            directory: copies.get(index).map_or_else(|| mounted.path.clone(), FinishedCopy::directory),
             subject: Subject::Volume(self.describe(&cluster, id)),
             parent: history.latest(id).filter(|it| history.is_own(it)).map(|parent| parent.id.clone()),
-            change_times: copies.get(index).map(|copy| copy.change_times()),
+            change_times: copies.get(index).and_then(FinishedCopy::change_times),
+            device: copies.get(index).and_then(FinishedCopy::device),
         };
         let sources = self.mounts.iter().enumerate().map(source_of).collect();
         let at = history.next_time(&self.mounts.keys().cloned().collect(), node.now());
         let bytes = self.progress.as_ref().map(|progress| Arc::clone(&progress.bytes)).unwrap_or_default();
-        let snapshots = store.save(at, sources, bytes).await?.snapshots;
+        let explain = |error: StoreError| {
+            copies
+                .iter()
+                .find_map(FinishedCopy::exceeded_capacity)
+                .map_or(error.into(), BackupError::SnapshotFull)
+        };
+        let snapshots = store.save(at, sources, bytes).await.map_err(explain)?.snapshots;
         if copies.is_empty()
             && let Err(error) = require_all(node, &self.mounts).await
         {

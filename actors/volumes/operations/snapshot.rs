@@ -1,31 +1,77 @@
-//! Makes local copies of volumes for a backup.
+//! Keeps the data of one instant on the node while a backup uploads it: as a device-mapper snapshot, or as a copy of the files.
 
 use std::io;
+use std::path::PathBuf;
 
 use mill_drivers::off_thread;
+use mill_drivers::store::SourceDevice;
 use mill_drivers::tree::mirror::{Mirror, Original};
-use mill_drivers::volumes::{MountedVolume, SnapshotDirectory};
-use mill_model::Timestamp;
+use mill_drivers::volumes::{DeviceSnapshot, MountedVolume, SnapshotDirectory, is_snapshot_intact};
+use mill_model::{Bytes, Timestamp};
 
-/// A copy of one volume on the node's disk.
-pub(super) struct LocalCopy {
+/// The local copy of one volume, while it is made.
+pub(super) enum LocalCopy {
+    Files(Box<FileCopy>),
+    /// Holds the time of its last pass.
+    Snapshot(DeviceSnapshot, Timestamp),
+}
+
+pub(super) struct FileCopy {
     original: Original,
     mirror: Mirror,
-    pub(super) directory: SnapshotDirectory,
+    directory: SnapshotDirectory,
+}
+
+/// A complete local copy. It is removed when this value is dropped.
+pub(super) enum FinishedCopy {
+    Files(SnapshotDirectory),
+    Snapshot { snapshot: DeviceSnapshot, directory: PathBuf, taken_at: Timestamp },
 }
 
 impl LocalCopy {
-    pub(super) async fn create(volume: &MountedVolume, directory: SnapshotDirectory) -> io::Result<Self> {
+    pub(super) async fn of_files(volume: &MountedVolume, directory: SnapshotDirectory) -> io::Result<Self> {
         tokio::fs::create_dir(directory.files()).await?;
-        Ok(Self {
+        Ok(Self::Files(Box::new(FileCopy {
             original: Original::at(&volume.path)?,
             mirror: Mirror::new(&directory.files(), None)?,
             directory,
-        })
+        })))
     }
 
+    /// Brings the copy up to date. After the last pass it no longer changes.
+    pub(super) async fn pass(self, now: Timestamp, is_last: bool) -> io::Result<Self> {
+        match self {
+            Self::Files(copy) => copy.pass(now, is_last).await.map(Self::Files),
+            Self::Snapshot(mut snapshot, _) => {
+                let pass = move || {
+                    if is_last { snapshot.take() } else { snapshot.flush() }?;
+                    Ok(Self::Snapshot(snapshot, now))
+                };
+                off_thread(pass).await?
+            }
+        }
+    }
+
+    /// Makes the copy ready for the store. For a copy of files it records when the originals were changed, by which the store finds
+    /// those that it has already.
+    pub(super) async fn finish(self) -> io::Result<FinishedCopy> {
+        let finish = move || match self {
+            Self::Files(copy) => {
+                copy.original.write_change_times(&copy.directory.change_times())?;
+                Ok(FinishedCopy::Files(copy.directory))
+            }
+            Self::Snapshot(mut snapshot, taken_at) => {
+                let directory = snapshot.mount()?;
+                Ok(FinishedCopy::Snapshot { snapshot, directory, taken_at })
+            }
+        };
+        off_thread(finish).await?
+    }
+}
+
+impl FileCopy {
     /// Copies the changes since the last pass. It stops after the current batch if it is cancelled.
-    pub(super) async fn pass(mut self, now: Timestamp, is_last: bool) -> io::Result<Self> {
+    async fn pass(mut self: Box<Self>, now: Timestamp, is_last: bool) -> io::Result<Box<Self>> {
         self = off_thread(move || self.original.begin_pass(now, is_last).map(|()| self)).await??;
         loop {
             let step = move || {
@@ -38,12 +84,29 @@ impl LocalCopy {
             }
         }
     }
+}
 
-    /// Records when the original files were changed, by which the store finds those that it has already.
-    pub(super) async fn finish(self) -> io::Result<SnapshotDirectory> {
-        let Self { original, directory, .. } = self;
-        let file = directory.change_times();
-        off_thread(move || original.write_change_times(&file)).await??;
-        Ok(directory)
+impl FinishedCopy {
+    pub(super) fn directory(&self) -> PathBuf {
+        match self {
+            Self::Files(directory) => directory.files(),
+            Self::Snapshot { directory, .. } => directory.clone(),
+        }
+    }
+
+    pub(super) fn change_times(&self) -> Option<PathBuf> {
+        let Self::Files(directory) = self else { return None };
+        Some(directory.change_times())
+    }
+
+    pub(super) fn device(&self) -> Option<SourceDevice> {
+        let Self::Snapshot { snapshot, taken_at, .. } = self else { return None };
+        Some(SourceDevice { origin: snapshot.origin_name().to_owned(), taken_at: *taken_at })
+    }
+
+    /// Returns the capacity of a snapshot that has run out of space.
+    pub(super) fn exceeded_capacity(&self) -> Option<Bytes> {
+        let Self::Snapshot { snapshot, .. } = self else { return None };
+        matches!(is_snapshot_intact(snapshot.origin_name()), Ok(false)).then(|| snapshot.capacity())
     }
 }

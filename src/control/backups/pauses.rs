@@ -26,20 +26,20 @@ pub fn long_pause(cluster: &Cluster, id: &VolumeId) -> Option<String> {
     if !pause.copied_files && has_copied_companion(cluster, id, backup) {
         return None;
     }
-    let remedy = pause_remedy(cluster, id, pause.copied_files);
+    let remedy = pause_remedy(cluster, pause.copied_files.then_some(id));
     Some(format!(
         "the last backup of {id} paused its containers for {:.1} s; {remedy}",
         duration.as_secs_f64()
     ))
 }
 
-/// Says how to shorten the pause for a volume whose files were copied, or of which a snapshot was taken.
-pub fn pause_remedy(cluster: &Cluster, id: &VolumeId, copied_files: bool) -> String {
+/// Says how to shorten a pause. `copied` is a volume whose files were copied in it, or `None` if only snapshots were taken.
+pub fn pause_remedy(cluster: &Cluster, copied: Option<&VolumeId>) -> String {
+    let Some(id) = copied else {
+        return "the disk was slow to take the pending writes, so schedule the backup for a quieter time"
+            .to_owned();
+    };
     match cluster.volumes.get(id) {
-        _ if !copied_files => {
-            "the disk was slow to take the pending writes, so schedule the backup for a quieter time"
-                .to_owned()
-        }
         Some(volume) if volume.directory.is_some() => {
             format!("keep the files in a volume with a size, which is saved from a snapshot, or {DUMP}")
         }

@@ -15,8 +15,8 @@ use tempfile::TempDir;
 
 use super::starts::{StartCounter, WriterStart};
 use super::{
-    Disk, EphemeralVolumes, LAYER, MountedVolume, NewCopy, ReplacedCopy, SnapshotDirectory, StandbyCopies,
-    StandbyCopy, VolumeError, VolumeStatus, Volumes, inspect, system,
+    DeviceSnapshot, DeviceSnapshots, Disk, EphemeralVolumes, LAYER, MountedVolume, NewCopy, ReplacedCopy,
+    SnapshotDirectory, StandbyCopies, StandbyCopy, VolumeError, VolumeStatus, Volumes, inspect, system,
 };
 use crate::bind_source::BindSource;
 use crate::cloud::FakeCloud;
@@ -225,6 +225,14 @@ impl FakeVolumes {
 
 fn temporary() -> Result<TempDir, VolumeError> {
     tempfile::tempdir().map_err(system("create", &std::env::temp_dir()))
+}
+
+/// A node in a test has no device-mapper.
+#[async_trait]
+impl DeviceSnapshots for FakeVolumes {
+    async fn prepare_snapshot(&self, _: &VolumeId) -> Result<Option<DeviceSnapshot>, VolumeError> {
+        Ok(None)
+    }
 }
 
 #[async_trait]

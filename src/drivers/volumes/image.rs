@@ -1,4 +1,5 @@
-//! A persistent volume with a size: ext4 in a file of that size, mounted through a loop device.
+//! A persistent volume with a size: ext4 in a file of that size, mounted through a loop device. Where the kernel has
+//! device-mapper, a [`MappedImage`] lies between the two.
 //!
 //! # Why
 //! - **The whole size is reserved.** A sparse file on a full disk would give a database I/O errors instead of "no space left".
@@ -12,6 +13,7 @@
 //!   wouldn't notice that.
 
 use std::fs::File;
+use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
@@ -23,6 +25,7 @@ use rustix::mount::UnmountFlags;
 use tracing::{info, warn};
 
 use super::loopback::{is_mounted, remove_lost_and_found};
+use super::mapped_image::{self, MappedImage};
 use super::programs::{rewrite, run};
 use super::{VolumeError, VolumeStatus, system};
 use crate::{error_chain, files, host};
@@ -109,14 +112,32 @@ impl Image {
                 return Ok(());
             }
         }
-        match self.is_attached(timings).await? {
-            true => {
-                warn!(image = %self.file.display(), "a volume is in use, and is checked or enlarged at a later start");
-            }
-            false => self.check_and_grow(is_damaged).await?,
+        self.off_thread("release the device of", |image| mapped_image::release(&image.file)).await?;
+        let is_attached = self.is_attached(timings).await?;
+        if is_attached {
+            warn!(image = %self.file.display(), "a volume is in use, and is checked or enlarged at a later start");
+        } else {
+            self.check_and_grow(is_damaged).await?;
         }
-        run("mount", &["-t", "ext4", "-o", MOUNT_OPTIONS], &[&self.file, &self.point]).await?;
+
+        if !self.off_thread("mount", move |image| image.mount_mapped(is_attached)).await? {
+            // This reuses the loop device of a container that still has the volume.
+            run("mount", &["-t", "ext4", "-o", MOUNT_OPTIONS], &[&self.file, &self.point]).await?;
+        }
         remove_lost_and_found(&self.point)
+    }
+
+    /// Unmounts it if an earlier version has mounted it without device-mapper, so that the next mount can use that.
+    pub(super) fn unmount_unless_mapped(&self) {
+        let is_on_loop_device = self.file.exists()
+            && is_mounted(&self.point).unwrap_or(false)
+            && self.device().is_ok_and(|name| name.to_string_lossy().starts_with("loop"));
+        if is_on_loop_device
+            && mapped_image::is_supported()
+            && let Err(error) = self.unmount()
+        {
+            warn!(error = error_chain(&error), "a volume can have snapshots only after a later start");
+        }
     }
 
     pub(super) fn unmount(&self) -> Result<(), VolumeError> {
@@ -129,6 +150,7 @@ impl Image {
     /// Unmounts it, and forgets an enlargement that was begun. Its file is the caller's to remove or rename.
     pub(super) fn release(&self) -> Result<(), VolumeError> {
         self.unmount()?;
+        mapped_image::release(&self.file).map_err(system("release the device of", &self.file))?;
         files::remove(&self.growth_mark).map_err(system("remove", &self.growth_mark))
     }
 
@@ -163,6 +185,9 @@ impl Image {
 
     /// Gives the free blocks of the mounted file system back to the node's disk.
     pub(super) async fn trim(&self) -> Result<(), VolumeError> {
+        // A killed daemon may have left the device as a snapshot's origin, which doesn't pass discards on.
+        let reset = |image: &Self| MappedImage::find(&image.file)?.map_or(Ok(()), |it| it.remove_snapshot());
+        self.off_thread("remove the snapshot of", reset).await?;
         // Blocks of deleted files are free once the journal is committed.
         run("sync", &["--file-system"], &[&self.point]).await?;
         // ext4 skips the groups that it has trimmed before, unless the minimum has fallen since (`ext4_trim_all_free`).
@@ -219,7 +244,10 @@ impl Image {
     async fn grow_mounted(&self) -> Result<(), VolumeError> {
         let device =
             Path::new("/dev").join(self.device().map_err(system("find the device of", &self.point))?);
-        run("losetup", &["--set-capacity"], &[&device]).await?;
+        let update = |image: &Self| MappedImage::find(&image.file)?.map(|it| it.update_size()).transpose();
+        if self.off_thread("enlarge the device of", update).await?.is_none() {
+            run("losetup", &["--set-capacity"], &[&device]).await?;
+        }
         run("resize2fs", &[], &[&device]).await?;
         files::remove(&self.growth_mark).map_err(system("remove", &self.growth_mark))
     }
@@ -239,6 +267,37 @@ impl Image {
         Ok(())
     }
 
+    /// Mounts it through device-mapper. Returns false if it has to be mounted from a loop device instead.
+    fn mount_mapped(&self, is_attached: bool) -> io::Result<bool> {
+        if let Some(mapped) = MappedImage::find(&self.file)? {
+            return mapped.mount(&self.point).map(|()| true);
+        }
+        if is_attached || !mapped_image::is_supported() {
+            return Ok(false);
+        }
+
+        let mounted = MappedImage::create(&self.file).and_then(|mapped| {
+            let result = mapped.mount(&self.point);
+            if result.is_err() {
+                mapped.remove()?;
+            }
+            result
+        });
+        if let Err(error) = &mounted {
+            warn!(image = %self.file.display(), %error, "device-mapper failed, so a volume can't have snapshots");
+        }
+        Ok(mounted.is_ok())
+    }
+
+    async fn off_thread<T: Send + 'static>(
+        &self,
+        doing: &'static str,
+        work: impl FnOnce(&Self) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, VolumeError> {
+        let image = self.clone();
+        files::off_thread(move || work(&image)).await.flatten().map_err(system(doing, &self.file))
+    }
+
     async fn is_attached(&self, timings: &Timings) -> Result<bool, VolumeError> {
         let mut pauses = timings.loop_detach_pauses.into_iter();
         while !run("losetup", &["--associated"], &[&self.file]).await?.is_empty() {
@@ -255,8 +314,8 @@ impl Image {
         self.device().and_then(count).is_ok_and(|count| count.trim() != "0")
     }
 
-    /// The name of the loop device that is mounted: `loop3`.
-    pub(super) fn device(&self) -> std::io::Result<PathBuf> {
+    /// The name of the device that is mounted: `dm-3` or `loop3`.
+    pub(super) fn device(&self) -> io::Result<PathBuf> {
         let number = std::fs::metadata(&self.point)?.dev();
         let (major, minor) = (rustix::fs::major(number), rustix::fs::minor(number));
         let device = std::fs::read_link(format!("/sys/dev/block/{major}:{minor}"))?;

@@ -21,16 +21,20 @@ use thiserror::Error;
 use crate::bind_source::BindSource;
 
 pub use copies::SnapshotDirectory;
+pub use device_snapshot::{DeviceSnapshot, DeviceSnapshots};
 #[cfg(any(test, feature = "fakes"))]
 pub use fake::{FakeScratch, FakeVolumes};
 pub use loopback::LoopScratch;
+pub use mapped_image::is_snapshot_intact;
 pub use mill_model::volume::{Disk, NewCopy};
 pub use persistent::LocalVolumes;
 pub use replaced::{ReplacedCopies, ReplacedCopy};
 pub use standby::{StandbyCopies, StandbyCopy};
 pub use starts::WriterStart;
 
+mod block;
 mod copies;
+mod device_snapshot;
 mod directory;
 mod disk;
 #[cfg(any(test, feature = "fakes"))]
@@ -38,6 +42,7 @@ mod fake;
 mod image;
 mod inspect;
 mod loopback;
+mod mapped_image;
 mod nfs;
 mod persistent;
 mod programs;
@@ -105,7 +110,7 @@ pub trait EphemeralVolumes: Send + Sync + 'static {
 
 /// A node's persistent volumes. Data with another stamp than the given one is foreign: it is set aside, never used or removed.
 #[async_trait]
-pub trait Volumes: ReplacedCopies + StandbyCopies + Send + Sync + 'static {
+pub trait Volumes: DeviceSnapshots + ReplacedCopies + StandbyCopies + Send + Sync + 'static {
     /// Mounts a volume. Creates it if there is none, repairs a damaged one and enlarges a smaller one.
     async fn mount(
         &self,

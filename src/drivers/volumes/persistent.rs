@@ -10,11 +10,11 @@
 
 mod replaced;
 mod standby;
+mod volume;
 
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use async_trait::async_trait;
@@ -23,15 +23,16 @@ use mill_model::volume::{Inspection, reservable};
 use mill_model::{Bytes, Timestamp, Timings, VolumeId};
 use tracing::warn;
 
+use self::volume::LocalVolume;
 use super::disk::{self, DiskPoint};
-use super::image::{Image, sync_parent};
-use super::starts::{StartCounter, WriterStart};
+use super::image::Image;
+use super::starts::WriterStart;
 use super::{
-    Disk, MountedVolume, NewCopy, SnapshotDirectory, VolumeError, VolumeStatus, Volumes, copies, directory,
-    inspect, stamp, system,
+    DeviceSnapshot, DeviceSnapshots, Disk, MountedVolume, NewCopy, SnapshotDirectory, VolumeError,
+    VolumeStatus, Volumes, copies, directory, inspect, stamp, system,
 };
 use crate::bind_source::BindSource;
-use crate::files::{self, Measurement, NamedLocks};
+use crate::files::{self, NamedLocks};
 use crate::{error_chain, host, mounts};
 
 /// Persistent volumes below one directory, which nothing else uses.
@@ -43,22 +44,6 @@ pub struct LocalVolumes {
     /// Cloud volumes that have a mount point, each with its device once this daemon has mounted that.
     disks: Arc<Mutex<BTreeMap<VolumeId, Option<Disk>>>>,
     standby_locks: Arc<NamedLocks>,
-}
-
-#[derive(Debug, Default)]
-struct LocalVolume {
-    point: PathBuf,
-    timings: Arc<Timings>,
-    /// Held by each change of its files.
-    turn: tokio::sync::Mutex<()>,
-    /// Held while one of its replaced copies is removed.
-    removal: tokio::sync::Mutex<()>,
-    /// Cloned for each container that is being started with it.
-    starts: Arc<()>,
-    writer_starts: StartCounter,
-    /// True once the snapshots of an earlier daemon are removed. Each backup opens its volume before it takes one.
-    is_swept: AtomicBool,
-    used: Measurement<Option<Bytes>>,
 }
 
 impl LocalVolumes {
@@ -99,9 +84,11 @@ impl LocalVolumes {
     fn volume(&self, id: &VolumeId) -> Arc<LocalVolume> {
         let point = self.directory.join(id.project.as_str()).join(id.name.as_str());
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        Arc::clone(known.entry(id.clone()).or_insert_with(|| {
-            Arc::new(LocalVolume { point, timings: Arc::clone(&self.timings), ..LocalVolume::default() })
-        }))
+        Arc::clone(
+            known
+                .entry(id.clone())
+                .or_insert_with(|| Arc::new(LocalVolume::new(point, Arc::clone(&self.timings)))),
+        )
     }
 }
 
@@ -117,7 +104,16 @@ impl Volumes for LocalVolumes {
             self.make_room_for_image(id, stamp, size).await;
         }
         let volume = self.volume(id);
-        self.detached(async move { volume.mount(&volume.turn.lock().await, stamp, size).await }).await
+        let mount = async move {
+            let turn = volume.turn.lock().await;
+            if !volume.is_awaited() {
+                let image = Image::at(&volume.point);
+                let unmount = files::off_thread(move || image.unmount_unless_mapped());
+                unmount.await.map_err(system("reach", &volume.point))?;
+            }
+            volume.mount(&turn, stamp, size).await
+        };
+        self.detached(mount).await
     }
 
     async fn mount_disk(&self, id: &VolumeId, disk: Disk) -> Result<(), VolumeError> {
@@ -394,6 +390,19 @@ impl Volumes for LocalVolumes {
     }
 }
 
+#[async_trait]
+impl DeviceSnapshots for LocalVolumes {
+    async fn prepare_snapshot(&self, id: &VolumeId) -> Result<Option<DeviceSnapshot>, VolumeError> {
+        let volume = self.volume(id);
+        let _turn = volume.turn.lock().await;
+        volume
+            .off_thread(|point| {
+                DeviceSnapshot::prepare(point).map_err(system("prepare a snapshot of", point))
+            })
+            .await
+    }
+}
+
 fn has(point: &Path, stamp: Option<Timestamp>) -> Result<bool, VolumeError> {
     let exists = Image::at(point).exists()? || stamp.is_some() && point.is_dir();
     Ok(exists && stamp::matches(point, stamp)? || copies::is_incoming(point, stamp)?)
@@ -414,85 +423,4 @@ fn with_extension(
         path.extension()?.to_str().filter(|extension| is_wanted(extension))?;
         Some((path.strip_prefix(directory).ok()?.with_extension("").to_str()?.parse().ok()?, path))
     })
-}
-
-impl LocalVolume {
-    /// Returns true if a container is being started with it, or its files are being read.
-    fn is_awaited(&self) -> bool {
-        Arc::strong_count(&self.starts) > 1
-    }
-
-    fn is_on_disk(&self) -> bool {
-        DiskPoint::beside(&self.point)
-            .0
-            .symlink_metadata()
-            .map_or_else(|error| error.kind() != io::ErrorKind::NotFound, |_| true)
-    }
-
-    async fn sweep(&self) -> Result<(), VolumeError> {
-        if self.is_swept.swap(true, Ordering::Relaxed) {
-            return Ok(());
-        }
-        self.off_thread(copies::remove_snapshots).await
-    }
-
-    /// The directory of its files.
-    fn place(&self) -> Result<PathBuf, VolumeError> {
-        if self.is_on_disk() { DiskPoint::beside(&self.point).data() } else { Ok(self.point.clone()) }
-    }
-
-    async fn mount(
-        &self,
-        _turn: &tokio::sync::MutexGuard<'_, ()>,
-        stamp: Option<Timestamp>,
-        size: Option<Bytes>,
-    ) -> Result<MountedVolume, VolumeError> {
-        let has_files = self.off_thread(move |point| {
-            let project = point.parent().unwrap_or(point);
-            std::fs::create_dir_all(project).map_err(system("create", project))?;
-            copies::claim(point, stamp)?;
-            if !point.exists() {
-                std::fs::create_dir(point).map_err(system("create", point))?;
-                sync_parent(point)?;
-            }
-            Ok(!Image::at(point).exists()? && stamp::has_files(point)?)
-        });
-        let (has_files, point) = (has_files.await?, self.place()?);
-        let image = Image::at(&point);
-        if let Some(size) = size
-            && !has_files
-            && !image.exists()?
-        {
-            // Without its empty directory it doesn't pass for a volume without a size.
-            image.create(size, false).await.inspect_err(|_| drop(std::fs::remove_dir(&point)))?;
-        }
-        if image.exists()? {
-            image.mount(size, self.is_awaited(), &self.timings).await?;
-        }
-        Ok(MountedVolume { path: point, _start: Arc::clone(&self.starts), _directory: None })
-    }
-
-    /// Lets a new copy have the reserved space that the present data doesn't use. [`Volumes::keep_room`] reserves it again if the
-    /// copy is discarded.
-    async fn give_back_free_space(&self, turn: &tokio::sync::MutexGuard<'_, ()>, stamp: Option<Timestamp>) {
-        let trim = async {
-            if self.off_thread(move |point| Ok(has(point, stamp)? && Image::at(point).exists()?)).await? {
-                let mounted = self.mount(turn, stamp, None).await?;
-                Image::at(&mounted.path).trim().await?;
-            }
-            Ok::<_, VolumeError>(())
-        };
-        if let Err(error) = trim.await {
-            warn!(error = error_chain(&error), "a volume's free space can't be given to its new copy");
-        }
-    }
-
-    /// Works with its directory on another thread: to unmount is to write what isn't on disk yet.
-    async fn off_thread<T: Send + 'static>(
-        &self,
-        work: impl FnOnce(&Path) -> Result<T, VolumeError> + Send + 'static,
-    ) -> Result<T, VolumeError> {
-        let point = self.place()?;
-        files::off_thread(move || work(&point)).await.map_err(system("reach", &self.point))?
-    }
 }

@@ -110,6 +110,17 @@ pub struct SaveSource {
     pub parent: Option<String>,
     /// For a copy: a file with the change times of the original's files (`ChangeTimes` in `mill-drivers`).
     pub change_times: Option<PathBuf>,
+    /// Set if the directory is in a device-mapper snapshot.
+    pub device: Option<SourceDevice>,
+}
+
+/// A device-mapper snapshot that a backup reads.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct SourceDevice {
+    /// The name of the device that it is a snapshot of.
+    pub origin: String,
+    /// A time just before the snapshot was taken.
+    pub taken_at: Timestamp,
 }
 
 /// The parts that a task doesn't answer are empty.

@@ -130,6 +130,7 @@ impl Scene {
             subject: Subject::Volume(volume),
             parent: parent.map(|parent| parent.id.clone()),
             change_times: None,
+            device: None,
         }
     }
 

@@ -74,8 +74,10 @@ impl Capture {
             && !passes.begin_another(context)
         {
             let took = passes.last_duration();
-            if took > context.timings.backup_pause_max * HOPELESS_PASS_PERCENT / 100 {
-                return Err(self.too_slow(context, took));
+            let limit = context.timings.backup_pause_max;
+            if took > limit * HOPELESS_PASS_PERCENT / 100 {
+                let remedy = pause_remedy(context.cluster, self.file_copies.first());
+                return Err(BackupError::TooSlow { took, limit, remedy });
             }
             self.step = Step::LastPass(PausedPass::new(self.volumes.clone()));
         }
@@ -148,16 +150,6 @@ impl Capture {
         let milliseconds = u64::try_from(pause.as_millis()).unwrap_or(u64::MAX);
         for (id, backup) in saved {
             backup.pause = Some(BackupPause { milliseconds, copied_files: self.file_copies.contains(id) });
-        }
-    }
-
-    fn too_slow(&self, context: &Context<'_>, took: Duration) -> BackupError {
-        let cause = self.file_copies.first().or_else(|| self.volumes.first());
-        let remedy = cause.map(|id| pause_remedy(context.cluster, id, self.file_copies.contains(id)));
-        BackupError::TooSlow {
-            took,
-            limit: context.timings.backup_pause_max,
-            remedy: remedy.unwrap_or_default(),
         }
     }
 }

@@ -1,0 +1,104 @@
+//! Attaches files to loop devices (loop(4)).
+
+use std::fs::File;
+use std::io::{self, Seek as _, SeekFrom};
+use std::os::fd::AsRawFd as _;
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+use rustix::io::Errno;
+use rustix::ioctl::{NoArg, Opcode, Setter, ioctl};
+
+use super::SECTOR_BYTES;
+
+const CONTROL: &str = "/dev/loop-control";
+
+// From linux/loop.h.
+const LOOP_SET_CAPACITY: Opcode = 0x4C07;
+const LOOP_CONFIGURE: Opcode = 0x4C0A;
+const LOOP_CTL_GET_FREE: libc::Ioctl = 0x4C82;
+const LO_FLAGS_AUTOCLEAR: u32 = 4;
+
+/// Another process may take the free device first. util-linux tries as often.
+const ATTACH_ATTEMPTS: usize = 16;
+
+/// An open loop device.
+#[derive(Debug)]
+pub(in crate::volumes) struct LoopDevice(File);
+
+/// `struct loop_config`, with its `struct loop_info64` inline. Fields that stay zero are merged.
+#[repr(C)]
+struct LoopConfig {
+    descriptor: i32,
+    block_size: u32,
+    position_and_size: [u64; 5],
+    number_and_encryption: [u32; 3],
+    flags: u32,
+    file_name: [u8; 64],
+    unused: [u64; 22],
+}
+
+const _: () = assert!(size_of::<LoopConfig>() == 304);
+
+impl LoopDevice {
+    /// Attaches a file that is open for writing. The kernel detaches it when nothing uses the device. `losetup` shows `label`.
+    #[expect(unsafe_code, reason = "loop devices are configured by ioctl(2)")]
+    pub(in crate::volumes) fn attach(file: &File, label: &Path) -> io::Result<Self> {
+        let mut file_name = [0; 64];
+        // The last byte ends the name.
+        for (target, byte) in file_name.iter_mut().take(63).zip(label.as_os_str().as_bytes()) {
+            *target = *byte;
+        }
+
+        for _ in 0..ATTACH_ATTEMPTS {
+            let device = Self::open(Path::new(&format!("/dev/loop{}", free_number()?)))?;
+            let config = LoopConfig {
+                descriptor: file.as_raw_fd(),
+                block_size: 0,
+                position_and_size: [0; 5],
+                number_and_encryption: [0; 3],
+                flags: LO_FLAGS_AUTOCLEAR,
+                file_name,
+                unused: [0; 22],
+            };
+            // SAFETY: LOOP_CONFIGURE only reads a `struct loop_config` (drivers/block/loop.c), whose size and layout `LoopConfig`
+            // has. The descriptor in it is borrowed for the whole call.
+            match unsafe { ioctl(&device.0, Setter::<LOOP_CONFIGURE, LoopConfig>::new(config)) } {
+                Ok(()) => return Ok(device),
+                Err(Errno::BUSY) => {}
+                Err(errno) => return Err(errno.into()),
+            }
+        }
+        Err(Errno::BUSY.into())
+    }
+
+    pub(in crate::volumes) fn open(path: &Path) -> io::Result<Self> {
+        File::options().read(true).write(true).open(path).map(Self)
+    }
+
+    /// Returns `MAJOR:MINOR`, by which a table of device-mapper names it.
+    pub(in crate::volumes) fn number(&self) -> io::Result<String> {
+        let device = self.0.metadata()?.rdev();
+        Ok(format!("{}:{}", rustix::fs::major(device), rustix::fs::minor(device)))
+    }
+
+    pub(in crate::volumes) fn sectors(&self) -> io::Result<u64> {
+        Ok((&self.0).seek(SeekFrom::End(0))? / SECTOR_BYTES)
+    }
+
+    /// Gives the device the present length of its file.
+    #[expect(unsafe_code, reason = "loop devices are configured by ioctl(2)")]
+    pub(in crate::volumes) fn update_size(&self) -> io::Result<()> {
+        // SAFETY: LOOP_SET_CAPACITY takes no argument, and touches no memory of this process (drivers/block/loop.c).
+        Ok(unsafe { ioctl(&self.0, NoArg::<LOOP_SET_CAPACITY>::new()) }?)
+    }
+}
+
+#[expect(unsafe_code, reason = "loop devices are allocated by ioctl(2)")]
+fn free_number() -> io::Result<i32> {
+    let control = File::open(CONTROL)?;
+    // SAFETY: LOOP_CTL_GET_FREE ignores its argument, and returns its result as a number (drivers/block/loop.c). The descriptor is open.
+    let number = unsafe { libc::ioctl(control.as_raw_fd(), LOOP_CTL_GET_FREE, 0) };
+    if number < 0 { Err(io::Error::last_os_error()) } else { Ok(number) }
+}

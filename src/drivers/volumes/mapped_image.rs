@@ -1,0 +1,167 @@
+//! Puts a device-mapper device between an image's loop device and its file system, so that the image can have a snapshot while
+//! it is mounted.
+//!
+//! The device is `linear`, which passes I/O through. While a snapshot exists it is `snapshot-origin`, which first saves each block
+//! that is about to be overwritten.
+//!
+//! # Why
+//! - **The device is named after the image's inode.** A container keeps its mount when the node's is gone, and the image may be
+//!   renamed meanwhile. The next mount must find the same device, because two mounts of separate devices would ruin the file system.
+//! - **Its table changes only under a lock on the device.** If an enlargement put `linear` back, a snapshot would change unnoticed.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use rustix::mount::MountFlags;
+
+use super::block::{LoopDevice, Mapper, OpenDevice, Table};
+
+const LINEAR: &str = "linear";
+const ORIGIN: &str = "snapshot-origin";
+const SNAPSHOT: &str = "snapshot";
+
+/// The unit in which overwritten data is saved: 32 KiB. The kernel keeps 32 bytes for each, so 100 GB of changes take 100 MB of memory.
+/// With a larger unit, each page that a database writes would copy more.
+const CHUNK_SECTORS: u64 = 64;
+
+/// The open device of an image.
+#[derive(Debug)]
+pub(super) struct MappedImage {
+    mapper: Mapper,
+    name: String,
+    device: OpenDevice,
+}
+
+/// The exclusive right to change the tables of an image's devices.
+struct TableLock<'a>(&'a File);
+
+/// Returns true if this machine can have such devices.
+pub(super) fn is_supported() -> bool {
+    Mapper::open().is_ok()
+}
+
+/// Lets the kernel remove an image's devices once nothing uses them. A daemon that was killed while it created one hasn't done that.
+pub(super) fn release(image: &Path) -> io::Result<()> {
+    let (Ok(mapper), Ok(name)) = (Mapper::open(), name_of(image)) else { return Ok(()) };
+    mapper.remove_when_unused(&snapshot_name(&name))?;
+    mapper.remove_when_unused(&name)
+}
+
+/// Returns true if the snapshot of the device with this name still has the data of its instant.
+pub fn is_snapshot_intact(name: &str) -> io::Result<bool> {
+    let mapper = Mapper::open()?;
+    // It is `USED/TOTAL METADATA`, or a word such as `Invalid` (Documentation/admin-guide/device-mapper/snapshot.rst).
+    let has_counts = mapper.status(&snapshot_name(name))?.contains('/');
+    Ok(has_counts && mapper.table(name)?.target == ORIGIN)
+}
+
+impl MappedImage {
+    /// The image must not be attached to a loop device yet.
+    pub(super) fn create(image: &Path) -> io::Result<Self> {
+        let mapper = Mapper::open()?;
+        let name = name_of(image)?;
+        let backing = LoopDevice::attach(&File::options().read(true).write(true).open(image)?, image)?;
+        let device = mapper.create(&name, &table_of(LINEAR, &backing.number()?, backing.sectors()?))?;
+        Ok(Self { mapper, name, device })
+    }
+
+    /// Returns `None` if the image has no such device.
+    pub(super) fn find(image: &Path) -> io::Result<Option<Self>> {
+        let Ok(mapper) = Mapper::open() else { return Ok(None) };
+        let name = name_of(image)?;
+        Ok(mapper.open_device(&name)?.map(|device| Self { mapper, name, device }))
+    }
+
+    pub(super) fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// After an error the kernel stops writing, so that the damage doesn't spread.
+    pub(super) fn mount(&self, point: &Path) -> io::Result<()> {
+        let flags = MountFlags::NODEV | MountFlags::NOSUID;
+        Ok(rustix::mount::mount(&self.device.path, point, "ext4", flags, c"errors=remount-ro")?)
+    }
+
+    /// Closes the device and removes it without delay, so that the image can be mounted another way.
+    pub(super) fn remove(self) -> io::Result<()> {
+        drop(self.device);
+        self.mapper.remove(&self.name)
+    }
+
+    /// Gives the device the present length of the image.
+    pub(super) fn update_size(&self) -> io::Result<()> {
+        let _lock = self.lock()?;
+        let table = self.mapper.table(&self.name)?;
+        let link = std::fs::read_link(PathBuf::from("/sys/dev/block").join(backing_number(&table)))?;
+        let backing = LoopDevice::open(&Path::new("/dev").join(link.file_name().unwrap_or_default()))?;
+        backing.update_size()?;
+        self.mapper.replace_table(&self.name, &Table { sectors: backing.sectors()?, ..table })
+    }
+
+    /// Creates the device of a snapshot, which saves overwritten data in `changes`. It shows the live data, and must not be read,
+    /// until [`Self::take_snapshot`]. Fails with [`io::ErrorKind::ResourceBusy`] while an earlier snapshot is in use.
+    pub(super) fn create_snapshot(&self, changes: &LoopDevice) -> io::Result<OpenDevice> {
+        let lock = self.lock()?;
+        let origin = self.reset(&lock)?;
+        // `N` keeps the index of saved chunks in memory, so writes to the origin wait for no flush.
+        let parameters = format!("{} {} N {CHUNK_SECTORS}", backing_number(&origin), changes.number()?);
+        let table = Table { sectors: origin.sectors, target: SNAPSHOT.to_owned(), parameters };
+        self.mapper.create(&snapshot_name(&self.name), &table)
+    }
+
+    /// Fixes the content of the snapshot. Writes wait while the file system's cached changes go to the image.
+    pub(super) fn take_snapshot(&self) -> io::Result<()> {
+        let _lock = self.lock()?;
+        let table = self.mapper.table(&self.name)?;
+        self.mapper.replace_table_frozen(&self.name, &table_of(ORIGIN, backing_number(&table), table.sectors))
+    }
+
+    /// Removes the snapshot, if there is one. Fails with [`io::ErrorKind::ResourceBusy`] while it is in use.
+    pub(super) fn remove_snapshot(&self) -> io::Result<()> {
+        self.reset(&self.lock()?).map(drop)
+    }
+
+    /// Leaves the device `linear` and without a snapshot, and returns its table.
+    fn reset(&self, _: &TableLock<'_>) -> io::Result<Table> {
+        self.mapper.remove(&snapshot_name(&self.name))?;
+        let table = self.mapper.table(&self.name)?;
+        let linear = table_of(LINEAR, backing_number(&table), table.sectors);
+        if table != linear {
+            self.mapper.replace_table(&self.name, &linear)?;
+        }
+        Ok(linear)
+    }
+
+    fn lock(&self) -> io::Result<TableLock<'_>> {
+        self.device.file.lock()?;
+        Ok(TableLock(&self.device.file))
+    }
+}
+
+impl Drop for TableLock<'_> {
+    fn drop(&mut self) {
+        // Closing the device unlocks it too.
+        let _ = self.0.unlock();
+    }
+}
+
+fn name_of(image: &Path) -> io::Result<String> {
+    let metadata = image.metadata()?;
+    Ok(format!("mill-{:x}-{}", metadata.dev(), metadata.ino()))
+}
+
+fn snapshot_name(name: &str) -> String {
+    format!("{name}-snapshot")
+}
+
+fn table_of(target: &str, backing_number: &str, sectors: u64) -> Table {
+    let offset = if target == LINEAR { " 0" } else { "" };
+    Table { sectors, target: target.to_owned(), parameters: format!("{backing_number}{offset}") }
+}
+
+/// Both targets have their device as the first parameter.
+fn backing_number(table: &Table) -> &str {
+    table.parameters.split(' ').next().unwrap_or_default()
+}
