@@ -285,6 +285,9 @@ pub enum DatapathError {
         /// The loader's word.
         source: Arc<aya::programs::ProgramError>,
     },
+    /// The verifier's whole log takes tens of kilobytes, so this has only its conclusion.
+    #[error("the kernel rejected the BPF program `{name}`: {conclusion}")]
+    Verifier { name: &'static str, conclusion: String, source: Arc<io::Error> },
     /// A program is attached, and can't be kept so.
     #[error("the BPF program `{name}` can't be pinned")]
     Pin {

@@ -6,8 +6,12 @@ use std::sync::Arc;
 use aya::Ebpf;
 use aya::programs::links::FdLink;
 use aya::programs::{CgroupAttachMode, CgroupSkbAttachType, Program, ProgramError};
+use tracing::debug;
 
 use super::DatapathError;
+
+/// The beginnings of the lines with which the verifier ends its log (`print_verification_stats` in kernel/bpf/verifier.c).
+const STATISTICS: [&str; 3] = ["verification time ", "stack depth ", "processed "];
 
 /// Loads a program.
 pub(super) fn loaded<'a>(object: &'a mut Ebpf, name: &'static str) -> Result<&'a mut Program, DatapathError> {
@@ -19,8 +23,16 @@ pub(super) fn loaded<'a>(object: &'a mut Ebpf, name: &'static str) -> Result<&'a
         Program::SchedClassifier(program) => program.load(),
         _ => return Err(DatapathError::Missing { name }),
     };
-    loaded.map_err(|source| DatapathError::Program { name, source: Arc::new(source) })?;
-    Ok(program)
+    match loaded {
+        Ok(()) => Ok(program),
+        Err(ProgramError::LoadError { io_error, verifier_log })
+            if let Some(conclusion) = conclusion(&verifier_log.to_string()) =>
+        {
+            debug!(program = name, log = %verifier_log, "the verifier has rejected a BPF program");
+            Err(DatapathError::Verifier { name, conclusion: conclusion.to_owned(), source: Arc::new(io_error) })
+        }
+        Err(source) => Err(DatapathError::Program { name, source: Arc::new(source) }),
+    }
 }
 
 /// Loads a program and attaches it beside whatever is attached there.
@@ -48,5 +60,22 @@ pub(super) fn attached(
             FdLink::try_from(program.take_link(id).map_err(failed)?).map_err(too_old)
         }
         _ => Err(DatapathError::Missing { name }),
+    }
+}
+
+/// Returns the line of the verifier's log that says why it stopped.
+fn conclusion(log: &str) -> Option<&str> {
+    log.lines().rfind(|line| !line.is_empty() && !STATISTICS.iter().any(|start| line.starts_with(start)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn conclusion_of_the_verifier_is_the_line_before_its_statistics() {
+        let log = "0: (b7) r5 = 6\ninvalid return type 8\nverification time 148620 usec\nstack depth 224\nprocessed 27359 insns\n";
+        assert_eq!(conclusion(log), Some("invalid return type 8"));
+        assert_eq!(conclusion(""), None);
     }
 }
