@@ -23,8 +23,9 @@ use crate::scenarios::{
 /// Lines of each log that are shown of a scenario that failed.
 const LINES_SHOWN: usize = 40;
 
-/// Ends a scenario in which a command hangs. The slowest one takes under five minutes. Long forms have no limit.
-const SCENARIO_TIMEOUT: Duration = Duration::from_secs(600);
+/// Ends a scenario in which a command hangs. The slowest one keeps two cores busy for almost six minutes, and up to three
+/// scenarios share those cores. Long forms have no limit.
+const SCENARIO_TIMEOUT: Duration = Duration::from_secs(1200);
 
 /// Settings with which scenarios are run.
 #[derive(Debug, Clone)]
