@@ -10,6 +10,7 @@
 //! - **Counted and spread.** A median without its count and its p10 and p90 says nothing.
 
 mod adoption;
+mod backup_pause;
 mod backups;
 mod cluster;
 mod deploy;
@@ -53,6 +54,7 @@ pub const BENCHES: &[Scenario] = &[
     Scenario { name: "bench_start", setup: ScenarioSetup::Node(start::to_ready) },
     // These take minutes, and need restic, etcd, Docker and wireguard-go.
     Scenario { name: "bench_backups", setup: ScenarioSetup::Node(backups::beside_restic) },
+    Scenario { name: "bench_backup_pause", setup: ScenarioSetup::Guest(backup_pause::beside_a_copy) },
     Scenario { name: "bench_cluster", setup: ScenarioSetup::Machine(cluster::run) },
     Scenario { name: "bench_swarm", setup: ScenarioSetup::Machine(swarm::compare) },
     Scenario { name: "bench_network", setup: ScenarioSetup::Machine(network::beside_docker) },

@@ -14,6 +14,7 @@ pub mod disk;
 pub(crate) mod docker;
 pub mod failed;
 pub mod faulty;
+pub mod guest;
 pub mod hosts;
 pub mod http;
 mod image_cache;

@@ -8,6 +8,7 @@ use std::sync::{Mutex, PoisonError};
 use std::thread::{self, ScopedJoinHandle};
 use std::time::{Duration, Instant};
 
+use super::guest::{Guest, prepare_kernel};
 use super::image_cache::{
     IMAGES_VERSION, clear_those, prepare_applications, prepare_debian, prepare_images, prepare_own_images,
 };
@@ -152,8 +153,16 @@ pub fn run(
         if needs_applications { prepare_applications(setup, &storage)? } else { PathBuf::new() };
     let needs_stock = scenarios.iter().any(|scenario| matches!(scenario.setup, ScenarioSetup::Stock(_)));
     let stock = if needs_stock { stock::prepare(&setup.folder)? } else { PathBuf::new() };
-    let materials =
-        Materials { storage, applications, base, stock, deb: setup.deb.clone().unwrap_or_default() };
+    let needs_guest = scenarios.iter().any(|scenario| matches!(scenario.setup, ScenarioSetup::Guest(_)));
+    let guest_kernel = if needs_guest { prepare_kernel(&setup.folder)? } else { PathBuf::new() };
+    let materials = Materials {
+        storage,
+        applications,
+        base,
+        stock,
+        guest_kernel,
+        deb: setup.deb.clone().unwrap_or_default(),
+    };
     drop(lock);
     let run = setup.folder.join(format!("run-{}", std::process::id()));
     let shared = Mutex::new((Tally::default(), out));
@@ -281,6 +290,8 @@ struct Materials {
     base: PathBuf,
     /// The images of virtual servers.
     stock: PathBuf,
+    /// User-Mode Linux with its modules.
+    guest_kernel: PathBuf,
     /// Mill's package, for the same.
     deb: PathBuf,
 }
@@ -311,10 +322,10 @@ fn run_one(setup: &Setup, scenario: &Scenario, folder: &Path, materials: &Materi
         text(mill)?,
         text(storage)?,
         if setup.long { "long" } else { "short" }.to_owned(),
-        text(if matches!(scenario.setup, ScenarioSetup::Stock(_)) {
-            &materials.stock
-        } else {
-            &materials.base
+        text(match scenario.setup {
+            ScenarioSetup::Stock(_) => &materials.stock,
+            ScenarioSetup::Guest(_) => &materials.guest_kernel,
+            _ => &materials.base,
         })?,
         text(&materials.deb)?,
         text(&older)?,
@@ -371,6 +382,7 @@ pub fn play(args: &[String]) -> Result<(), Failed> {
             play(&machine, Servers::start(&machine, Path::new(base), 3)?, Path::new(deb))
         }
         ScenarioSetup::Stock(play) => play(StockServers::start(&machine, Path::new(base))?),
+        ScenarioSetup::Guest(play) => play(&mut Guest::start(&machine, Path::new(base))?),
         ScenarioSetup::Booted(play) => {
             play(&machine, SystemdMachine::start(Path::new(folder), Path::new(base))?, Path::new(deb))
         }

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use crate::harness::guest::Guest;
 use crate::harness::servers::Servers;
 use crate::harness::stock::StockServers;
 use crate::harness::{Failed, Machine, SystemdMachine, World};
@@ -68,6 +69,7 @@ mod routes;
 mod secrets;
 mod shipping;
 mod shop;
+pub(crate) mod snapshots;
 mod standbys;
 mod stock_debian;
 mod stolen;
@@ -75,11 +77,11 @@ mod systemd;
 mod task_input;
 mod tasks;
 mod time_jumps;
-mod transfers;
+pub(crate) mod transfers;
 mod typing;
 mod unmodified;
 mod upgraded;
-mod volumes;
+pub(crate) mod volumes;
 
 pub use adoption::WHOLE_HOST as ADOPTION;
 pub use like_docker::{APPLICATIONS, ON_DOCKER, has_docker_compose};
@@ -118,6 +120,8 @@ pub enum ScenarioSetup {
     Servers(fn(&Machine, Servers, &Path) -> Result<(), Failed>),
     /// Virtual machines with Debian 12 and 13 that have sshd and no Mill.
     Stock(fn(StockServers) -> Result<(), Failed>),
+    /// A node in User-Mode Linux, whose kernel has device-mapper.
+    Guest(fn(&mut Guest) -> Result<(), Failed>),
 }
 
 /// The scenarios of `cargo prove`. They use only the images of `e2e/apps` and the packages of the unit tests.
@@ -151,6 +155,7 @@ pub const CORE: &[Scenario] = &[
 /// Scenarios that take turns in CI: see [`crate::harness::rotation`]. The longest ones come first.
 pub const FURTHER: &[Scenario] = &[
     over_ssh::OVER_SSH,
+    snapshots::BACKUPS,
     plain_reboot::PLAIN_REBOOT,
     transfers::UNDER_LOAD,
     behind_nat::BEHIND_NAT,
@@ -344,6 +349,7 @@ pub const AREAS: &[(&[&str], &[Scenario])] = &[
     (
         &["src/volume/", "src/drivers/volumes/", "actors/volumes/"],
         &[
+            snapshots::BACKUPS,
             volumes::POSTGRES,
             transfers::CRASHES,
             imports::REVERTED,
@@ -354,7 +360,7 @@ pub const AREAS: &[(&[&str], &[Scenario])] = &[
         ],
     ),
     (&["actors/clones.rs", "actors/node/clones.rs", "src/fsm/standby.rs"], &[availability::SNAPSHOTS]),
-    (&["src/store/", "actors/backups/"], &[backups::ENLARGED]),
+    (&["src/store/", "actors/backups/"], &[backups::ENLARGED, snapshots::BACKUPS]),
     (
         &["src/consensus/", "src/wal/", "actors/raft/"],
         &[linearizable::LINEARIZABLE, membership::ALL_KILLED, disks::FULL, disks::FAILS],

@@ -176,12 +176,12 @@ fn sql(mill: &Mill, query: &str) -> Result<u64, Failed> {
     mill.ok(&in_database("psql", &["-At", "-c", query, "postgres"]))?.out.trim().parse().or_fail(query)
 }
 
-pub(super) fn in_database<'a>(program: &'a str, arguments: &[&'a str]) -> Vec<&'a str> {
+pub(crate) fn in_database<'a>(program: &'a str, arguments: &[&'a str]) -> Vec<&'a str> {
     let run =
         ["exec", "shop/db", "--", "sh", "-c", r#"exec "/usr/local/pgsql/bin/$0" -h localhost "$@""#, program];
     [&run[..], arguments].concat()
 }
 
-pub(super) fn text(path: &Path) -> Result<&str, Failed> {
+pub(crate) fn text(path: &Path) -> Result<&str, Failed> {
     path.to_str().or_fail("a path that is text")
 }

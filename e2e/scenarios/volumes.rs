@@ -22,7 +22,7 @@ const BEGIN: &str = "set -e; cd /var/lib/postgresql; [ -s data/PG_VERSION ] || {
                      --locale=C.UTF-8; }; exec /usr/local/pgsql/bin/postgres -D data";
 
 /// PostgreSQL as Debian has it, its data in a volume. It runs as its own user, which must be let into the volume.
-pub(super) fn config(size: &str, version: &str) -> String {
+pub(crate) fn config(size: &str, version: &str) -> String {
     format!(
         r#"project "shop"
 service "db" {{

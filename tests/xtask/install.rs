@@ -49,6 +49,9 @@ const NEEDED_FOR_CI: &[(&str, &str)] = &[
     ("systemd-nspawn", "systemd-container"),
     ("dpkg-deb", "dpkg"),
     ("dockerd", "docker.io"),
+    // guests in User-Mode Linux
+    ("modprobe", "kmod"),
+    ("dmsetup", "dmsetup"),
 ];
 
 /// Packages that releases after Debian 12 have split off, or have in a version that is new enough.
