@@ -356,7 +356,7 @@ const BACKUP: &[Field] = &[
     SCHEDULE[0],
     field("keep", COUNT, "Number of most recent backups to keep.", "keep=30").default("14"),
     field("before", "a command for `/bin/sh`", "Command to run in the container before the backup. If the command fails, the backup fails.", "before=\"pg_dumpall -U postgres > /var/lib/postgresql/data/dump.sql\""),
-    field("pause", FLAG, "Take a point-in-time copy, as a database needs. Mill first copies the files on the node's disk, then pauses the containers to copy the last changes. With `#false`, files are read while they change.", "pause=#false").default("`#true`"),
+    field("pause", FLAG, "Take a point-in-time copy, as a database needs. Mill pauses the containers to take a snapshot of a volume with a size, or to copy the last changes of other volumes. With `#false`, files are read while they change.", "pause=#false").default("`#true`"),
     field("all-volumes", FLAG, "Also save the service's volumes that have no `backup`, at the same instant. Volumes that have one are always saved together, unless they set `pause=#false`.", "all-volumes=#false").default("`#true`"),
 ];
 

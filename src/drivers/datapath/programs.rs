@@ -29,7 +29,11 @@ pub(super) fn loaded<'a>(object: &'a mut Ebpf, name: &'static str) -> Result<&'a
             if let Some(conclusion) = conclusion(&verifier_log.to_string()) =>
         {
             debug!(program = name, log = %verifier_log, "the verifier has rejected a BPF program");
-            Err(DatapathError::Verifier { name, conclusion: conclusion.to_owned(), source: Arc::new(io_error) })
+            Err(DatapathError::Verifier {
+                name,
+                conclusion: conclusion.to_owned(),
+                source: Arc::new(io_error),
+            })
         }
         Err(source) => Err(DatapathError::Program { name, source: Arc::new(source) }),
     }
