@@ -28,8 +28,8 @@ pub(crate) async fn explain_undo(
     id: &VolumeId,
     done: &Transfer,
 ) -> Result<(), CliError> {
-    let is_local_move = done.from.as_ref() == Some(&done.to);
-    if !is_local_move && !matches!(done.kind, TransferKind::Import | TransferKind::Restore) {
+    if !super::transfer::is_resize(done) && !matches!(done.kind, TransferKind::Import | TransferKind::Restore)
+    {
         return Ok(());
     }
     let all = api.call(REPLACED, id, &()).await.unwrap_or_default();

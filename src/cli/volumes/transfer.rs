@@ -47,6 +47,7 @@ pub(crate) async fn finish(
             .gap_ms
             .map(|gap| format!("; its services were down for {}", duration(Duration::from_millis(gap))));
         let what = match (done.kind, done.volumes.len()) {
+            _ if is_resize(done) => "has its new size on",
             (TransferKind::Move, 1) => "is on",
             (TransferKind::Move, _) => "are on",
             (_, 1) => "has its new data on",
@@ -130,6 +131,10 @@ pub(crate) fn failure(transfer: &Transfer) -> CliError {
         _ if transfer.failover => {
             ("didn't fail over", "the volume still belongs to its old node; fix the cause and try again")
         }
+        _ if is_resize(transfer) => (
+            "wasn't resized",
+            "the volume is unchanged. The size must also hold the file system's own tables, and the disk both copies",
+        ),
         TransferKind::Move => {
             ("wasn't moved", "the volume is still on its original node, with all of its data")
         }
@@ -143,6 +148,11 @@ pub(crate) fn failure(transfer: &Transfer) -> CliError {
     CliError::new(Exit::Failed, format!("{} {what}", names(transfer)))
         .because(transfer.reason.as_deref().unwrap_or("it was cancelled"))
         .hint(hint)
+}
+
+/// Returns true for a move within a node, which only changes a volume's size.
+pub(super) fn is_resize(transfer: &Transfer) -> bool {
+    transfer.from.as_ref() == Some(&transfer.to)
 }
 
 pub(crate) fn names(transfer: &Transfer) -> String {

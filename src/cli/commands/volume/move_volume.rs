@@ -3,10 +3,12 @@
 use clap::Args;
 use mill_api::transfers::{BEGIN, TransferKind, TransferRequest};
 use mill_api::{Api, volumes};
+use mill_model::text::space;
 use mill_model::{Bytes, NodeName};
 
 use crate::connection::ConnectionArgs;
 use crate::error::CliError;
+use crate::exit::Exit;
 use crate::invocation::Invocation;
 use crate::name_args::VolumeArg;
 use crate::ui::Ui;
@@ -49,7 +51,7 @@ pub(crate) async fn move_volume(
     let id = &args.volume.resolve(invocation)?;
     let volume = api.call(volumes::GET, id, &()).await?;
     if node.as_ref() == Some(&volume.node)
-        && size.is_none_or(|size| size == volume.size)
+        && size.is_none_or(|size| Some(size) == volume.size.nonzero())
         && !volume.node_removed
         && volume.moving_to.is_none()
     {
@@ -62,6 +64,14 @@ pub(crate) async fn move_volume(
         }
         let request = volumes::ReleaseRequest { node: node.clone(), force: false };
         return super::release::release(ui, api, id, &request, args.detach).await;
+    }
+    if node.as_ref() == Some(&volume.node)
+        && let (Some(size), Some(used)) = (*size, volume.used)
+        && size < used
+    {
+        return Err(CliError::new(Exit::Refused, format!("a size of {size} is too small for {id}"))
+            .because(format!("it has {} of data", space(used.0)))
+            .hint("choose a size with room for the data to grow"));
     }
     let begun = api
         .call(BEGIN, id, &TransferRequest { node: node.clone(), size: *size, ..request(TransferKind::Move) })
