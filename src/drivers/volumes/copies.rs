@@ -151,6 +151,11 @@ fn rename(from: &Path, to: &Path) -> Result<(), VolumeError> {
 }
 
 pub(super) fn remove_all(directory: &Path) -> Result<(), VolumeError> {
+    let image = Image::at(&directory.join("data"));
+    if image.file.exists() {
+        // This makes its space free on return. If it fails, the removal tries again and reports why.
+        let _ = image.unmount();
+    }
     mounts::remove_dir_all(directory).map_err(system("remove", directory))
 }
 

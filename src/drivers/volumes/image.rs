@@ -141,10 +141,16 @@ impl Image {
     }
 
     pub(super) fn unmount(&self) -> Result<(), VolumeError> {
+        let mapped = MappedImage::find(&self.file).ok().flatten();
         match rustix::mount::unmount(&self.point, UnmountFlags::empty()) {
-            Ok(()) | Err(Errno::INVAL | Errno::NOENT) => Ok(()),
-            Err(errno) => Err(system("unmount", &self.point)(errno.into())),
+            Ok(()) | Err(Errno::INVAL | Errno::NOENT) => {}
+            Err(errno) => return Err(system("unmount", &self.point)(errno.into())),
         }
+        if let Some(mapped) = mapped {
+            // A container may still have it. Then the kernel removes it when that ends.
+            let _ = mapped.remove();
+        }
+        Ok(())
     }
 
     /// Unmounts it, and forgets an enlargement that was begun. Its file is the caller's to remove or rename.

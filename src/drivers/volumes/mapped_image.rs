@@ -13,6 +13,7 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use rustix::mount::MountFlags;
 
@@ -25,6 +26,10 @@ const SNAPSHOT: &str = "snapshot";
 /// The unit in which overwritten data is saved: 32 KiB. The kernel keeps 32 bytes for each, so 100 GB of changes take 100 MB of memory.
 /// With a larger unit, each page that a database writes would copy more.
 const CHUNK_SECTORS: u64 = 64;
+
+/// The kernel takes some tens of milliseconds to remove a device. After a second, something else holds the loop device.
+const DETACH_CHECKS: usize = 100;
+const DETACH_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The open device of an image.
 #[derive(Debug)]
@@ -84,18 +89,30 @@ impl MappedImage {
         Ok(rustix::mount::mount(&self.device.path, point, "ext4", flags, c"errors=remount-ro")?)
     }
 
-    /// Closes the device and removes it without delay, so that the image can be mounted another way.
+    /// Closes the device, and returns when the image is detached. The kernel would do that a moment later, too late for a caller that
+    /// needs the image or its space. Fails with [`io::ErrorKind::ResourceBusy`] if the device has other users.
     pub(super) fn remove(self) -> io::Result<()> {
+        let (backing, sysfs) = open_backing(&self.mapper.table(&self.name)?)?;
         drop(self.device);
-        self.mapper.remove(&self.name)
+        self.mapper.remove(&self.name)?;
+
+        let holders = sysfs.join("holders");
+        for _ in 0..DETACH_CHECKS {
+            if std::fs::read_dir(&holders)?.next().is_none() {
+                break;
+            }
+            std::thread::sleep(DETACH_CHECK_INTERVAL);
+        }
+        // As the last user, this detaches the image before it returns.
+        drop(backing);
+        Ok(())
     }
 
     /// Gives the device the present length of the image.
     pub(super) fn update_size(&self) -> io::Result<()> {
         let _lock = self.lock()?;
         let table = self.mapper.table(&self.name)?;
-        let link = std::fs::read_link(PathBuf::from("/sys/dev/block").join(backing_number(&table)))?;
-        let backing = LoopDevice::open(&Path::new("/dev").join(link.file_name().unwrap_or_default()))?;
+        let (backing, _) = open_backing(&table)?;
         backing.update_size()?;
         self.mapper.replace_table(&self.name, &Table { sectors: backing.sectors()?, ..table })
     }
@@ -145,6 +162,14 @@ impl Drop for TableLock<'_> {
         // Closing the device unlocks it too.
         let _ = self.0.unlock();
     }
+}
+
+/// Opens the loop device of a table. Also returns its directory in sysfs.
+fn open_backing(table: &Table) -> io::Result<(LoopDevice, PathBuf)> {
+    let sysfs = Path::new("/sys/dev/block").join(backing_number(table));
+    let link = std::fs::read_link(&sysfs)?;
+    let device = LoopDevice::open(&Path::new("/dev").join(link.file_name().unwrap_or_default()))?;
+    Ok((device, sysfs))
 }
 
 fn name_of(image: &Path) -> io::Result<String> {
