@@ -4,8 +4,18 @@ use std::io::Result;
 
 fn main() -> Result<()> {
     let files = [
-        "access", "adoption", "spec", "cloud", "domain", "notify", "volume", "state", "command", "gossip",
+        "access",
+        "adoption",
+        "spec",
+        "cloud",
+        "domain",
+        "notify",
+        "volume",
+        "state",
+        "command",
+        "gossip",
         "mirror",
+        "volume_mirror",
     ]
     .map(|name| format!("mill/v1/{name}.proto"));
     println!("cargo::rerun-if-changed=mill");

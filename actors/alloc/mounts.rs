@@ -53,6 +53,7 @@ pub(super) async fn until_ready(
         || has_restored_directory && !home.cluster.borrow().allocs.contains_key(&assignment.alloc)
         || !are_created(&changes.borrow_and_update(), assignment)
         || !container.cloud_volumes().all(has_disk)
+        || awaits_mirror(home, assignment).await
     {
         for id in local_volumes(assignment) {
             if let Some(cause) = home.volumes.creation_error(&id) {
@@ -65,6 +66,17 @@ pub(super) async fn until_ready(
         }
     }
     Ok(())
+}
+
+/// Returns true if the node may not yet write to one of the alloc's mirrored volumes, as after a boot or a failover.
+async fn awaits_mirror(home: &AllocContext, assignment: &Assignment) -> bool {
+    let ids: Vec<VolumeId> = local_volumes(assignment).collect();
+    for id in ids {
+        if home.drivers.volumes.awaits_mirror(&id, assignment.stamps.get(&id.name).copied()).await {
+            return true;
+        }
+    }
+    false
 }
 
 /// Fails if one of the alloc's volumes or directories is missing.

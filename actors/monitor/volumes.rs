@@ -148,6 +148,7 @@ pub fn describe(view: &View<'_>, id: &VolumeId) -> Option<Volume> {
         stays_because: None,
         stuck: None,
         standby: None,
+        mirror: mill_views::mirrors::status(view, id),
         diverged: vec![],
         backup: backup
             .filter(|it| *it != BackupStatus::default())

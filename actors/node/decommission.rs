@@ -44,6 +44,12 @@ impl Node {
         let drivers = self.args.outside.drivers.clone();
         let empty = async move {
             others_lead(&published, &timings).await;
+            // A container on a frozen mirror can't be stopped in the usual way.
+            for volume in drivers.volumes.marked_copies().keys() {
+                if let Err(error) = drivers.volumes.stop_copy(volume).await {
+                    warn!(%volume, error = error_chain(&error), "a mirror's device stays until the next boot");
+                }
+            }
             while let Err(error) = empty(&agent, node, &timings).await {
                 info!(%error, "this node's containers haven't stopped yet");
                 sleep(timings.leader_round).await;

@@ -1,4 +1,5 @@
-//! Supervises one actor for each persistent volume that concerns this node, and the provider's actor while this node leads.
+//! Supervises one actor for each persistent volume that concerns this node, the actor of its mirrors, and the provider's actor
+//! while this node leads.
 //!
 //! - owns: its children
 //! - messages from: the published state and role; nodes that fetch a volume or sync a standby copy
@@ -10,6 +11,7 @@
 mod confirmations;
 mod expiry;
 mod file_servers;
+mod mirrors;
 mod operations;
 mod presence;
 mod progress;
@@ -70,6 +72,7 @@ impl Actor for Volumes {
         context.spawn(ctx, "expiry", expiry::Expiry::new)?;
         context.spawn(ctx, "file-servers", file_servers::FileServers::new)?;
         context.spawn(ctx, "provider-servers", servers::ServerMatching::new)?;
+        ctx.spawn_child::<mirrors::Mirrors>("mirrors", context.clone(), Restart::Forever)?;
         let mut volumes = Self {
             context,
             limits: SharedLimits::default(),

@@ -17,12 +17,11 @@ pub(super) async fn watch(node: Arc<MemberContext>, id: VolumeId) {
     let mut last_alarm = None;
     let mut is_reserved = true;
     while measured.changed().await.is_ok() {
-        if !node
-            .cluster()
-            .volumes
-            .get(&id)
-            .is_some_and(|it| it.node == node.identity.node && it.size.is_some())
-        {
+        let cluster = node.cluster();
+        let here = node.identity.node;
+        let has_image = cluster.volumes.get(&id).is_some_and(|it| it.node == here && it.size.is_some())
+            || cluster.mirror_of(&id).is_some_and(|mirror| mirror.pair.has(here));
+        if !has_image {
             continue;
         }
         let reserved = volumes.keep_room(&id).await;

@@ -144,11 +144,13 @@ pub enum Alarm {
     Domain,
     /// A project doesn't meet its `availability`.
     Availability,
+    /// A volume's mirror makes no progress.
+    Mirror,
     /// A project is between Docker and Mill, and may be offline.
     AdoptionUnfinished,
 }
 
-mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, StoreBackup, Store, StoreDirectory, Verification, Apart, Runtime, VolumeFull, VolumeCritical, VolumeMissing, VolumeDamaged, VolumeSetAside, VolumeWaits, VolumeStuck, Standby, VolumeUnconfirmed, VolumeDiverged, FileServer, Sealed, DiskFilling, DiskFull, PasswordExpires, ClockSet, Notification, Shipping, PublicDatabase, ContainerPaths, NetworkOverlap, TokenExpires, CaExpires, AppArmor, JobStuck, DockerTwin, Availability, Domain, Restored, AdoptionUnfinished);
+mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, StoreBackup, Store, StoreDirectory, Verification, Apart, Runtime, VolumeFull, VolumeCritical, VolumeMissing, VolumeDamaged, VolumeSetAside, VolumeWaits, VolumeStuck, Standby, VolumeUnconfirmed, VolumeDiverged, FileServer, Sealed, DiskFilling, DiskFull, PasswordExpires, ClockSet, Notification, Shipping, PublicDatabase, ContainerPaths, NetworkOverlap, TokenExpires, CaExpires, AppArmor, JobStuck, DockerTwin, Mirror, Availability, Domain, Restored, AdoptionUnfinished);
 
 impl Alarm {
     pub const fn as_str(self) -> &'static str {
@@ -192,6 +194,7 @@ impl Alarm {
             Self::Restored => "a node was restored to an earlier state",
             Self::Domain => "DNS records can't be updated",
             Self::Availability => "high availability is lost",
+            Self::Mirror => "a mirror isn't ready",
             Self::JobStuck => "a cron job doesn't end",
             Self::ContainerPaths => "a path of the container network is blocked",
             Self::NetworkOverlap => "two networks overlap",
@@ -238,6 +241,7 @@ impl Alarm {
             Self::Restored => "restored",
             Self::Domain => "domain",
             Self::Availability => "availability",
+            Self::Mirror => "mirror",
             Self::JobStuck => "job_stuck",
             Self::DockerTwin => "docker_twin",
             Self::AdoptionUnfinished => "adoption_unfinished",
@@ -327,6 +331,7 @@ impl Alarm {
             Self::Restored => crate::recovery::RESTORED,
             Self::Domain => crate::domains::NOT_UPDATED,
             Self::Availability => AVAILABILITY,
+            Self::Mirror => crate::mirrors::MIRROR_STUCK,
             Self::JobStuck => crate::tasks::JOB_STUCK,
             Self::DockerTwin => crate::adoption::DOCKER_TWIN,
             Self::AdoptionUnfinished => crate::adoption::UNFINISHED,

@@ -42,6 +42,7 @@ pub mod layers;
 pub mod load;
 pub mod logs;
 pub mod mesh;
+pub mod mirrors;
 pub mod names;
 pub mod nodes;
 pub mod notify;

@@ -222,6 +222,8 @@ pub enum WarningCode {
     VolumeNotMounted,
     /// A volume keeps its size, or may not fit.
     VolumeSize,
+    /// A mirror would send a volume's data over a network without a mesh.
+    UnencryptedMirror,
     /// Another project has a volume of the same `name`. Docker would share it.
     VolumeNotShared,
     /// A kind that this version doesn't know.

@@ -16,7 +16,7 @@ const PATH: &str = "/v1/projects/{project}/volumes/{volume}/failover";
 pub const PREVIEW: Endpoint<VolumeId, (), FailoverPreview> =
     Endpoint::get(PATH, "Show what a failover of a volume would do")
         .refusals(&[Code::Conflict, Code::Unplaceable]);
-pub const FAIL_OVER: Endpoint<VolumeId, (), Transfer> = Endpoint::post(PATH, "Start a failover to a volume's standby copy")
+pub const FAIL_OVER: Endpoint<VolumeId, (), Transfer> = Endpoint::post(PATH, "Start a failover to a volume's standby copy or mirror")
     .details("The volume's node must be down or removed, or its data must be missing. Writes since the last sync are lost. Volumes that are synced together fail over together.")
     .effect(Effect::Write)
     .refusals(&[Code::Unplaceable]);

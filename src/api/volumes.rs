@@ -11,6 +11,7 @@ use crate::backups::BackupStatus;
 use crate::client::{Api, ClientError};
 use crate::endpoint::{Effect, Endpoint, Route};
 use crate::error::Code;
+use crate::mirrors::MirrorStatus;
 use crate::standbys::StandbyStatus;
 use crate::status::Alarm;
 
@@ -138,6 +139,9 @@ pub struct Volume {
     /// `None` if it has no standby copy, and its config asks for none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub standby: Option<StandbyStatus>,
+    /// `None` if it has no mirror, and needs none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mirror: Option<MirrorStatus>,
     /// Directories with its data from before a failover, as `NODE:PATH`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub diverged: Vec<String>,

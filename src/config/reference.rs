@@ -150,7 +150,7 @@ const SERVICE_OWN: &[Field] = &[
         .default("all; only the same project after `mill settings isolate=on`")
         .repeats()
         .with(ALLOW),
-    field("availability", "\"normal\" or \"high\"", "With `high`, a deploy is refused unless the service survives the failure of any one node. Only an explicit `normal` removes the requirement.", "availability \"high\"").default("`\"normal\"`"),
+    field("availability", "\"normal\" or \"high\"", "With `high`, a deploy is refused unless the service survives the failure of any one node, and its volumes get a mirror on a second node. Only an explicit `normal` removes the requirement.", "availability \"high\"").default("`\"normal\"`"),
     field("disposable", "a list of paths", "Paths in the container whose volumes may be lost, such as a cache's. If their node fails, they are deleted, and the service starts on another node with empty ones.", "disposable \"/data\"").repeats(),
     field("alias", "a list of names", "Additional DNS names of the service within its project. They may contain letters, digits, `-` and `_`.", "alias \"app_db\"").repeats(),
     VOLUME,

@@ -163,10 +163,8 @@ impl Cluster {
                     if let Some((id, _)) = outdated {
                         self.mark_as_outdated(id);
                     }
-                    (
-                        self.unused_volume_id(&alloc.workload, &wanted.path)?,
-                        self.created(alloc.node, wanted.size)?,
-                    )
+                    let size = wanted.size.or_else(|| self.size_for_mirror(&alloc.workload, &wanted.path));
+                    (self.unused_volume_id(&alloc.workload, &wanted.path)?, self.created(alloc.node, size)?)
                 }
             };
             let mount =

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet, Vector};
 use mill_model::adoption::Adoption;
 use mill_model::compose::ProjectOrigin;
+use mill_model::mirror::MirrorId;
 use mill_model::names::ReceiverName;
 use mill_model::spec::Place;
 use mill_model::{
@@ -31,6 +32,7 @@ use crate::image::PushedImage;
 use crate::index::{Allocs, Instances, OnNode};
 use crate::keys::SharedKeys;
 use crate::level::LEVEL;
+use crate::mirror::Mirror;
 use crate::node::Node;
 use crate::notify::Receiver;
 use crate::project::Project;
@@ -92,6 +94,7 @@ pub struct Cluster {
     /// Active transfers of volumes, and the latest ended ones.
     pub transfers: OrdMap<TransferId, Transfer>,
     pub leftovers: OrdSet<Leftover>,
+    pub mirrors: OrdMap<MirrorId, Mirror>,
     pub backup_store: Option<BackupStore>,
     pub(crate) epochs: Epochs,
     pub recovery: VolumeRecovery,
@@ -192,6 +195,7 @@ impl Default for Cluster {
             volumes: OrdMap::new(),
             transfers: OrdMap::new(),
             leftovers: OrdSet::new(),
+            mirrors: OrdMap::new(),
             backup_store: None,
             epochs: Epochs::default(),
             recovery: VolumeRecovery::default(),

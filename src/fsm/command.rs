@@ -27,6 +27,7 @@ use crate::domain::DomainChange;
 use crate::idempotency::IdempotencyKey;
 use crate::image::NewImage;
 use crate::keys::{KeyRotation, ResealedValues};
+use crate::mirror::MirrorCommand;
 use crate::node::Admission;
 use crate::notify::NotifyCommand;
 use crate::presence::PresenceReport;
@@ -327,6 +328,7 @@ pub enum DataCommand {
     /// Ends the wait for a volume whose restore can't begin, for this reason.
     FailRecovery(VolumeId, String),
     Standby(Vec<VolumeId>, StandbyStep),
+    Mirror(MirrorCommand),
     ReportPresence(PresenceReport),
     /// Ends the time in which the deletion of a volume at this time can be undone.
     ForgetDeletion(VolumeId, Timestamp),
@@ -346,6 +348,12 @@ pub enum DataCommand {
 impl From<DataCommand> for Command {
     fn from(command: DataCommand) -> Self {
         Self::Data(command)
+    }
+}
+
+impl From<MirrorCommand> for Command {
+    fn from(command: MirrorCommand) -> Self {
+        Self::Data(DataCommand::Mirror(command))
     }
 }
 

@@ -56,7 +56,7 @@ use mill_model::spec::defaults::{FIXED_RESOURCES, RESERVATION};
 /// 28. Volumes that become shared while they are used. Histories that keep their releases. The order of slots.
 ///     Origins of data. Deploys that renew anonymous volumes, or name their backups. Pulls before a deploy.
 ///     Records of adoptions. Outdated volumes and epochs. Copies of registry images. Domains. Availability. Disposable volumes.
-///     Moves within a node. The pauses of backups.
+///     Moves within a node. The pauses of backups. Mirrors.
 pub const LEVEL: u32 = 28;
 
 /// The first at which a node may say what it is known by in the mesh.
@@ -311,6 +311,9 @@ pub const LOCAL_MOVES: u32 = 28;
 
 /// The first level at which a backup records how long it has paused containers.
 pub const BACKUP_PAUSES: u32 = 28;
+
+/// The first level at which volumes have mirrors.
+pub const MIRRORS: u32 = 28;
 
 /// Levels before this one have no cluster any more: what they know isn't told apart from it.
 const OLDEST: u32 = 2;

@@ -30,6 +30,7 @@ pub mod image;
 pub mod keys;
 pub mod layer;
 pub mod level;
+pub mod mirror;
 pub mod node;
 pub mod notify;
 pub mod presence;

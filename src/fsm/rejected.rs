@@ -281,6 +281,10 @@ pub enum DataRefusal {
     Rehearsal,
     #[error("`{0}` has lost its data or its node, and its standby copy may have the newest data")]
     OnlyStandby(VolumeId),
+    #[error("`{0}` has lost its data or its node, and its mirror may have the newest data")]
+    OnlyMirror(VolumeId),
+    #[error("that node has the mirror of `{0}`, so it can't take another copy")]
+    MirrorInTheWay(VolumeId),
     #[error("the data of `{0}` is missing from its node")]
     Missing(VolumeId),
 }

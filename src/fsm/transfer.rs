@@ -33,6 +33,8 @@ pub struct Transfer {
     pub bytes: Bytes,
     /// The stamp of the standby copies that become the volumes. The state sets it when the transfer begins.
     pub standby: Option<Timestamp>,
+    /// True if the volumes' mirror has the copies already. The state sets it when the transfer begins.
+    pub is_switch: bool,
     /// The task that must run before the copies are served.
     pub clean_task: Option<WorkloadName>,
     /// The origins of the copies. A volume without one keeps its own.
@@ -214,8 +216,22 @@ impl Cluster {
         self.volumes.values().filter_map(|volume| Some(volume.standby.as_ref()?.stamp))
     }
 
-    /// A volume and all others that need the same node: by the present config, a deploy's, or a running container.
+    /// A volume and all others that need the same node, because of their users or their mirror.
     pub fn tied_volumes(&self, volume: &VolumeId) -> BTreeSet<VolumeName> {
+        let mut groups = self.groups_by_use(volume);
+        for mirror in self.mirrors.values().filter(|mirror| mirror.project == volume.project) {
+            groups.push_mut(BTreeSet::new()).extend(mirror.volumes.keys().cloned());
+        }
+        connected(volume, groups)
+    }
+
+    /// As [`Self::tied_volumes`], without the ties of mirrors.
+    pub(crate) fn volumes_used_together(&self, volume: &VolumeId) -> BTreeSet<VolumeName> {
+        connected(volume, self.groups_by_use(volume))
+    }
+
+    /// The volumes that each user in a volume's project needs: by the present config, a deploy's, or as it runs.
+    fn groups_by_use(&self, volume: &VolumeId) -> Vec<BTreeSet<VolumeName>> {
         let project = self.projects.get(&volume.project).into_iter();
         let present = project.flat_map(|project| {
             let services = project.services.values().map(|service| &service.spec.container);
@@ -229,16 +245,20 @@ impl Cluster {
             self.allocs.values().filter(|alloc| alloc.is_live() && alloc.workload.project == volume.project);
         let running = live.filter_map(|alloc| Some(self.runnables.get(&alloc.version.hash)?.container()));
         let containers = present.chain(deploys.flat_map(|deploy| deploy.target.containers())).chain(running);
-        let mut groups: Vec<BTreeSet<VolumeName>> = containers
+        containers
             .map(|container| container.persistent_volumes().map(|mount| mount.name.clone()).collect())
             .chain(self.slot_groups(&volume.project))
             .chain(self.directory_groups(&volume.project))
             .filter(|names: &BTreeSet<_>| names.len() > 1)
-            .collect();
-        let mut tied = BTreeSet::from([volume.name.clone()]);
-        while let Some(at) = groups.iter().position(|names| !names.is_disjoint(&tied)) {
-            tied.extend(groups.swap_remove(at));
-        }
-        tied
+            .collect()
     }
+}
+
+/// Returns a volume with all that a chain of groups connects it to.
+fn connected(volume: &VolumeId, mut groups: Vec<BTreeSet<VolumeName>>) -> BTreeSet<VolumeName> {
+    let mut tied = BTreeSet::from([volume.name.clone()]);
+    while let Some(at) = groups.iter().position(|names| !names.is_disjoint(&tied)) {
+        tied.extend(groups.swap_remove(at));
+    }
+    tied
 }

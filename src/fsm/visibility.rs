@@ -11,12 +11,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use imbl::OrdMap;
+use mill_model::mirror::MirrorKey;
 use mill_model::{ProjectName, Role};
 
 use crate::cluster::Cluster;
 use crate::event::EventKind;
 use crate::index::OnNode;
 use crate::keys::SharedKeys;
+use crate::mirror::Mirror;
 use crate::notify::Receiver;
 
 impl Cluster {
@@ -39,6 +41,9 @@ impl Cluster {
         Arc::make_mut(&mut seen.certificates).dns_key = None;
         Arc::make_mut(&mut seen.certificates).revocations.clear();
         seen.leftovers.clear();
+        for (id, mirror) in &self.mirrors {
+            seen.mirrors.insert(*id, Mirror { key: MirrorKey::default(), ..mirror.clone() });
+        }
         if let Some(store) = &mut seen.backup_store {
             store.sealed = Arc::default();
             // They may name other projects' volumes and images.
@@ -98,6 +103,7 @@ impl Cluster {
         self.former_addresses =
             self.former_addresses.iter().filter(|(workload, _)| sees(&workload.project)).cloned().collect();
         self.volumes = kept(&self.volumes, |id, _| sees(&id.project));
+        self.mirrors = kept(&self.mirrors, |_, mirror| sees(&mirror.project));
         self.written_paths =
             self.written_paths.iter().filter(|(project, _)| sees(project)).cloned().collect();
         self.deletions = kept(&self.deletions, |id, _| sees(&id.project));

@@ -33,6 +33,7 @@ pub mod keys;
 pub mod limits;
 pub mod maintenance;
 pub mod mesh;
+pub mod mirror;
 pub mod names;
 pub mod networks;
 pub mod node;

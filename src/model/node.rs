@@ -60,11 +60,14 @@ pub struct NodeOffer {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(with = "Vec<String>")]
     pub used_networks: Vec<Ipv4Net>,
+    /// True if its kernel can mirror volumes. False below level 28.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub mirrors: bool,
 }
 
 impl NodeOffer {
     pub const fn is_empty(&self) -> bool {
-        self.mounts.is_empty() && self.devices.is_empty() && self.used_networks.is_empty()
+        self.mounts.is_empty() && self.devices.is_empty() && self.used_networks.is_empty() && !self.mirrors
     }
 }
 

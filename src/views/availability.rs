@@ -13,6 +13,7 @@ use mill_model::route::ANY_HOST;
 use mill_model::spec::pinned_node;
 use mill_model::{NodeId, ProjectName, ProjectSpec, ServiceSpec, VolumeId};
 
+use crate::mirrors::INSTALL_DRBD;
 use crate::warnings::Warning;
 use crate::{View, node_name};
 
@@ -137,29 +138,24 @@ fn describe(cluster: &Cluster, Loss { workload, node, obstacle }: &Loss) -> Fail
         Obstacle::NotRunning => {
             (format!("no node runs {service}"), format!("`mill why {workload}` says why, and what to do"))
         }
-        Obstacle::Standby(name) => {
-            let standby = cluster.standby(&VolumeId::new(project, name));
-            let lost = standby.map_or_else(
-                || "the writes since its last sync".to_owned(),
-                |it| format!("about {} of writes", humantime::format_duration(it.every)),
-            );
-            (
-                format!(
-                    "the volume {name} has a standby copy: `mill volume failover --all -p {project}` starts it, and loses {lost}"
-                ),
-                "a cloud volume fails over automatically, and loses nothing".to_owned(),
-            )
-        }
+        Obstacle::Standby(name) => describe_standby(cluster, &VolumeId::new(project, name)),
         Obstacle::Volume { name, path } => (
             format!("{service} needs the volume {name}, which is only on that node"),
+            format!("`availability: high` mirrors it on a second node; {}", disposable(path)),
+        ),
+        Obstacle::Mirror(name) => (
+            format!("the mirror of the volume {name} isn't in sync"),
+            "`mill volume list` shows its progress, and `mill status` any problem".to_owned(),
+        ),
+        Obstacle::NoDrbd => (
             format!(
-                "use a cloud volume, or a `standby` copy if a command is acceptable; {}",
-                disposable(path)
+                "the data of {service} needs a mirror, but that node or all others lack DRBD or device-mapper"
             ),
+            format!("{INSTALL_DRBD}. A volume whose data may be lost needs no mirror: see `disposable`"),
         ),
         Obstacle::AnonymousVolume(path) => (
             format!("{service} has an anonymous volume at {path}, which its image may declare with VOLUME"),
-            format!("mount a named volume there; {}", disposable(path)),
+            format!("`availability: high` mirrors it if the service has one replica; {}", disposable(path)),
         ),
         Obstacle::Directory(path) => (
             format!("the directory {path} is only on that node"),
@@ -195,6 +191,21 @@ fn describe(cluster: &Cluster, Loss { workload, node, obstacle }: &Loss) -> Fail
         reason,
         remedy,
     }
+}
+
+fn describe_standby(cluster: &Cluster, id: &VolumeId) -> (String, String) {
+    let VolumeId { project, name } = id;
+    let lost = cluster.standby(id).map_or_else(
+        || "the writes since its last sync".to_owned(),
+        |it| format!("about {} of writes", humantime::format_duration(it.every)),
+    );
+    (
+        format!(
+            "the volume {name} has a standby copy: `mill volume failover --all -p {project}` starts it, and loses {lost}"
+        ),
+        "replace `standby` by `availability: high`: a mirror fails over automatically, and loses nothing"
+            .to_owned(),
+    )
 }
 
 fn unknowns(cluster: &Cluster, spec: &ServiceSpec) -> Vec<String> {

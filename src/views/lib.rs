@@ -16,6 +16,7 @@ mod gap;
 pub mod images;
 pub mod inspect;
 mod local_status;
+pub mod mirrors;
 pub mod missing_data;
 pub mod nodes;
 pub mod plan;

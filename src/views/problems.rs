@@ -56,6 +56,9 @@ fn down_node_hint(cluster: &Cluster, node: NodeId, name: &NodeName) -> String {
     let own = || cluster.volumes.values().filter(|it| it.node == node && it.disk.is_none() && !it.is_deleted);
     if own().any(|volume| volume.standby.as_ref().is_some_and(|standby| standby.synced.is_some())) {
         "start it again, or run `mill volume failover VOLUME` for the volumes that have a standby copy in `mill volume list`".to_owned()
+    } else if cluster.mirrors.values().any(|mirror| mirror.pair.primary == node && mirror.has_usable_copy()) {
+        "start it again: it may have the newest data of a mirrored volume, which `mill volume list` shows"
+            .to_owned()
     } else if own().next().is_some() {
         "start it again: it has the only copy of a volume. Check the backups in `mill volume list` before you remove the node".to_owned()
     } else {

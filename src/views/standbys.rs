@@ -81,7 +81,7 @@ pub(crate) fn warnings(view: &View<'_>, now: Timestamp) -> impl Iterator<Item = 
 
 /// Returns the advice for a service that waits for a volume, if that has a copy to fail over to.
 pub fn failover_hint(cluster: &mill_fsm::Cluster, id: &VolumeId) -> Option<String> {
-    let standby = cluster.standby(id)?;
+    let Some(standby) = cluster.standby(id) else { return crate::mirrors::failover_hint(cluster, id) };
     let node = &cluster.nodes.get(&standby.node)?.facts.name;
     Some(format!(
         "`mill volume failover {id}` starts it on the standby copy on {node}, from {}",

@@ -57,9 +57,14 @@ fn obstacle(view: &View<'_>, transfer: &stored::Transfer) -> Option<String> {
             .filter(|_| transfer.standby.is_some() && transfer.from().is_some())?;
         view.cluster.standby(&id)?.failure.clone().filter(|_| transfer.state == State::Copying)
     };
+    let mirror_problem = || {
+        let id = transfer.volume_ids().next().filter(|_| transfer.is_switch)?;
+        crate::mirrors::status(view, &id)?.problem
+    };
     down.map(|node| format!("{} is down", view.node_name(node)))
         .or_else(|| Some(format!("the task {} uses the volume", task()?.id)))
         .or_else(sync_failure)
+        .or_else(mirror_problem)
 }
 
 /// The services that aren't healthy again yet. If there are none, the milliseconds for which any was away.

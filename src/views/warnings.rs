@@ -107,6 +107,7 @@ pub fn of_cluster(view: &View<'_>, now: Timestamp) -> Vec<Warning> {
     all.extend(crate::stuck_jobs::warnings(view.cluster, now));
     all.extend(crate::adoptions::warnings(view.cluster));
     all.extend(crate::standbys::warnings(view, now));
+    all.extend(crate::mirrors::warnings(view));
     all.extend(crate::availability::warnings(view));
     for [one, other] in view.pairs_apart() {
         let pair = format!("{one} and {other}");

@@ -1,7 +1,8 @@
 //! Decides what a node does with its persistent volumes, and what the leader asks of a cloud provider.
 //!
-//! [`VolumeStateMachine`] is responsible for one volume on one node, and [`ProviderStateMachine`] for the provider. Both take an
-//! [`Input`] and return [`Effect`]s. The caller (`actors/volumes`, `tests/sim`) passes the time and executes the operations.
+//! [`VolumeStateMachine`] is responsible for one volume on one node, [`MirrorStateMachine`] for a node's mirrors, and
+//! [`ProviderStateMachine`] for the provider. Each takes an [`Input`] and returns [`Effect`]s.
+//! The caller (`actors/volumes`, `tests/sim`) passes the time and executes the operations.
 //!
 //! A state machine runs *activities*, such as a move or a backup. Each is a sequence of [`Operation`]s, one at a time. Activities
 //! don't wait for each other, and each is retried on its own.
@@ -17,6 +18,7 @@ mod cleanup;
 mod context;
 mod disk;
 mod machine;
+mod mirror;
 mod operation;
 mod passes;
 mod pause;
@@ -31,6 +33,7 @@ mod tests;
 
 pub use context::Context;
 pub use machine::{Activity, VolumeStateMachine, volumes_of_node};
+pub use mirror::{MirrorOperation, MirrorStateMachine, MirrorTask, VolumeUse};
 pub use operation::{
     BackupOperation, CloudOperation, ErrorKind, Operation, OperationError, OperationResult, Reply,
     StandbyTarget, StorageOperation, SyncOperation, TransferOperation, WriterOperation,

@@ -71,7 +71,11 @@ pub fn volumes_of_node(
         .filter(|(_, it)| it.node == node || has_standby(it) || may_be_here(cluster, node, it));
     let incoming = cluster.active_transfers().filter(|it| it.to == node).flat_map(|it| it.volume_ids());
     let leftovers = cluster.leftovers.iter().filter(|it| it.node == node).map(|it| &it.volume);
-    own.map(|(id, _)| id).chain(leftovers).chain(disks.keys()).cloned().chain(incoming).collect()
+    let mirrors = cluster.mirrors.values().filter(|it| it.pair.secondary == Some(node));
+    let mut ids = BTreeSet::new();
+    ids.extend(own.map(|(id, _)| id).chain(leftovers).chain(disks.keys()).cloned().chain(incoming));
+    ids.extend(mirrors.flat_map(|mirror| mirror.volume_ids()));
+    ids
 }
 
 impl VolumeStateMachine {
@@ -85,7 +89,8 @@ impl VolumeStateMachine {
         if let Input::Finished(activity, result) = input {
             self.runner.finish(context, &activity, result, &mut effects);
         }
-        if let Some(transfer) = context.cluster.transfer_of(&self.id).filter(|it| it.to == context.node) {
+        let transfer = context.cluster.transfer_of(&self.id);
+        if let Some(transfer) = transfer.filter(|it| it.to == context.node && !it.is_switch) {
             self.incoming = Some(transfer.stamp());
         }
         let due = self.due_activities(context);
@@ -144,7 +149,7 @@ impl VolumeStateMachine {
         } else if context.disks.contains_key(&self.id) {
             due.insert(Activity::Unmount);
         }
-        for transfer in cluster.active_transfers().filter(|transfer| transfer.to == node) {
+        for transfer in cluster.active_transfers().filter(|it| it.to == node && !it.is_switch) {
             if transfer.volume_ids().next().as_ref() == Some(&self.id) {
                 due.insert(Activity::Receive(transfer.id));
             }

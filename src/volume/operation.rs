@@ -10,9 +10,12 @@ use std::time::Duration;
 use mill_fsm::Command;
 use mill_fsm::backup::SavedBackup;
 use mill_model::cloud::{Change, Server, VolumeListing};
+use mill_model::mirror::CopyState;
 use mill_model::volume::{Disk, Inspection, NewCopy, SyncNumber};
 use mill_model::{AllocId, Bytes, ContainerName, NodeId, Timestamp, TransferId, VolumeId};
 use thiserror::Error;
+
+use crate::mirror::{MirrorOperation, VolumeUse};
 
 #[derive(Debug, Clone, PartialEq)]
 pub enum Operation {
@@ -41,6 +44,7 @@ pub enum Operation {
     Writers(WriterOperation),
     Backup(BackupOperation),
     Cloud(CloudOperation),
+    Mirror(MirrorOperation),
 }
 
 /// An operation on this node's data of a volume. Each names the data by its stamp.
@@ -221,6 +225,9 @@ pub enum Reply {
     Containers(Vec<ContainerName>),
     Saved(BTreeMap<VolumeId, SavedBackup>),
     Listing(Option<VolumeListing>),
+    /// In the order of the request.
+    Copies(Vec<CopyState>),
+    Uses(Vec<VolumeUse>),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -280,6 +287,7 @@ impl Operation {
                 SyncOperation::Seal(_) | SyncOperation::Apply => "waiting for the standby node's disk",
             },
             Self::KeepStandby { .. } => "connected",
+            Self::Mirror(operation) => operation.phase(),
             Self::Writers(operation) => match operation {
                 WriterOperation::CountStarts(_) | WriterOperation::ListRunning(_) => "listing its containers",
                 WriterOperation::Freeze(_) => "pausing its containers",

@@ -7,7 +7,7 @@ use mill_fsm::level::PRESENCE;
 use mill_fsm::presence::{Presence, PresenceReport};
 use mill_fsm::volume::Volume;
 use mill_model::volume::Inspection;
-use mill_model::{Timestamp, VolumeId};
+use mill_model::{Bytes, Timestamp, VolumeId};
 
 use crate::context::Context;
 use crate::machine::Activity;
@@ -52,6 +52,13 @@ pub(crate) fn due_activity(context: &Context<'_>, id: &VolumeId, volume: &Volume
     Some(Activity::Check(volume.stamp()))
 }
 
+/// Returns the size that the state has given to a volume because it will be mirrored.
+fn size_for_mirror(context: &Context<'_>, id: &VolumeId) -> Option<Bytes> {
+    let cluster = context.cluster;
+    cluster.volumes.get(id)?.size?;
+    cluster.volume_users(id).find_map(|(user, mount)| cluster.size_for_mirror(&user.workload, &mount.path))
+}
+
 impl Creation {
     pub(crate) const fn new(id: VolumeId, stamp: Option<Timestamp>) -> Self {
         Self { id, stamp, step: CreationStep::CatchUp }
@@ -67,6 +74,7 @@ impl Procedure for Creation {
             CreationStep::Create => {
                 // The volume's record has the largest size of any deploy, which may not have fit.
                 let size = context.cluster.volume_users(&volume).filter_map(|(_, mount)| mount.size()).max();
+                let size = size.or_else(|| size_for_mirror(context, &volume));
                 Operation::Storage(volume, StorageOperation::Create { stamp, size })
             }
             CreationStep::Report => Operation::write(DataCommand::ReportPresence(PresenceReport {

@@ -4,7 +4,7 @@ use std::fs;
 
 use mill_cli::Exit;
 use mill_drivers::images::ImageConfig;
-use mill_model::{ImageRef, Phase};
+use mill_model::{Bytes, ImageRef, Phase};
 
 use super::client::{Client, compose_nodes, run_test};
 use super::machine::TestNode;
@@ -48,8 +48,8 @@ fn requirement_refuses_each_cause_and_is_only_dropped_by_name() {
             root.write("compose.yaml", &format!("{setting}{services}\nvolumes: {{data: {{}}}}"));
         };
         for (web, cause) in [
-            ("volumes: ['data:/data']", "web needs the volume data, which is only on that node"),
-            ("volumes: ['/data']", "anonymous volume at /data"),
+            ("volumes: ['data:/data']", "lack DRBD or device-mapper"),
+            ("volumes: ['/data']", "the data of web needs a mirror"),
             ("volumes: ['./uploads:/data']", "uploads is only on that node"),
             ("deploy: {update_config: {order: stop-first}}", "web is stop-first"),
             ("x-mill: {node: node-1}", "no other node can run web"),
@@ -83,7 +83,7 @@ fn disposable_service_starts_elsewhere_without_its_registry() {
         let file =
             |extra: &str| format!("{HIGH}services: {{cache: {{image: registry.test/redis:v1, {extra}}}}}");
         root.write("compose.yaml", &file(""));
-        assert!(root.expect("up", Exit::Refused).await.contains("`disposable: /data`"));
+        assert!(root.expect("up", Exit::Refused).await.contains("lack DRBD"));
         let copied = file("volumes: ['data:/data'], x-mill: {disposable: /data}");
         root.write(
             "compose.yaml",
@@ -139,5 +139,55 @@ volumes:
         assert_eq!(host_of(&nodes, "web").await, new);
         let uploads = nodes[new].fakes.volumes.directories(&"notes/uploads".parse().unwrap());
         assert_eq!(fs::read_to_string(uploads[0].join("cat")).unwrap(), "pixels");
+    });
+}
+
+#[test]
+fn volumes_without_a_size_get_one_with_a_single_restart() {
+    run_test(async || {
+        let mut nodes = compose_nodes(3).await;
+        for node in &mut nodes {
+            node.has_drbd = true;
+            node.stop().await;
+            node.start().await;
+        }
+        until("all nodes offer mirrors", async || {
+            let cluster = nodes[0].cluster();
+            cluster.nodes.keys().all(|node| cluster.can_mirror(*node)).then_some(()).ok_or_else(String::new)
+        })
+        .await;
+        let root = Client::on_node(&nodes[0]);
+        let services = "services: {db: {image: registry.test/db:v1, volumes: ['data:/data', 'wal:/wal']}}
+volumes: {data: {}, wal: {}}";
+        root.write("compose.yaml", services);
+        root.expect("up", Exit::Ok).await;
+        let home = host_of(&nodes, "db").await;
+        let id = "notes/data".parse().unwrap();
+        fs::write(nodes[home].fakes.volumes.directories(&id)[0].join("row"), "kept").unwrap();
+
+        root.write("compose.yaml", &format!("{HIGH}{services}"));
+        let plan = root.expect("up --yes", Exit::Ok).await;
+        assert!(plan.contains("notes/data is copied into a volume of 2G"), "{plan}");
+        until("a mirror is planned", async || {
+            pass(secs(1)).await;
+            let cluster = nodes[0].cluster();
+            cluster.mirror_of(&id).filter(|it| it.plan.volumes.len() == 2).map(drop).ok_or_else(String::new)
+        })
+        .await;
+        assert_eq!(nodes[0].cluster().transfers.len(), 1);
+        assert_eq!(host_of(&nodes, "db").await, home);
+        assert_eq!(
+            fs::read_to_string(nodes[home].fakes.volumes.directories(&id)[0].join("row")).unwrap(),
+            "kept"
+        );
+
+        // The fake's volumes are nine tenths full.
+        until("the volume has grown", async || {
+            pass(secs(1)).await;
+            let size = nodes[0].cluster().volumes[&id].size;
+            (size == Some(Bytes(6 << 30))).then_some(()).ok_or(format!("{size:?}"))
+        })
+        .await;
+        shows(&root, "the mirror of the volume data isn't in sync").await;
     });
 }

@@ -29,6 +29,7 @@ use mill_drivers::node_drivers::NodeDrivers;
 use mill_drivers::process::{self, Launcher, ProcessError};
 use mill_drivers::random::SeededRandom;
 use mill_fsm::{Alloc, Cluster};
+use mill_model::node::NodeOffer;
 use mill_model::{Bytes, ContainerName, DeployId, Leadership, Millicores, Phase, Resources, Timings};
 use tempfile::TempDir;
 use tokio::sync::Notify;
@@ -59,6 +60,8 @@ pub(super) struct TestNode {
     pub(super) advertise: IpAddr,
     /// True if the advertised address is set in the machine's settings.
     pub(super) advertise_said: bool,
+    /// True if it offers mirrors from its next start on. The fake then fails to create their devices.
+    pub(super) has_drbd: bool,
     random: SeededRandom,
     directory: TempDir,
     daemon: Option<Daemon>,
@@ -162,6 +165,7 @@ impl TestNode {
         };
         let programs = Programs::at(advertise, planes.mesh.clone());
         Self {
+            has_drbd: false,
             _beat: Beat::start(fakes.clone(), programs.clone()),
             programs,
             fakes,
@@ -206,7 +210,7 @@ impl TestNode {
                 capacity: Resources { cpu: Millicores(4000), memory: Bytes(4 << 30) },
                 allowed: Default::default(),
                 version: self.version.to_owned(),
-                offer: Default::default(),
+                offer: NodeOffer { mirrors: self.has_drbd, ..NodeOffer::default() },
                 private_paths: vec![],
                 cgroup_parent: "/mill".to_owned(),
             },

@@ -1,4 +1,4 @@
-// The list of volumes, with their backups and standby copies.
+// The list of volumes, with their backups and second copies.
 
 import { get } from "./api.js";
 import { h, prose, table } from "./dom.js";
@@ -28,7 +28,7 @@ export const volumes = {
     Full: fullness,
     "Used by": (it) => it.used_by && service({ project: it.project, name: it.used_by }),
     Backup: (it) => backupStatus(it.backup),
-    "Standby copy": (it) => standbyStatus(it.standby),
+    "Second copy": (it) => (it.mirror ? mirrorStatus(it.mirror) : standbyStatus(it.standby)),
   }, { search, ifEmpty: "No persistent volumes." }),
 };
 
@@ -83,6 +83,17 @@ function standbyStatus(standby) {
       ? h("div", { class: !cause && "good" }, "last sync ", timestamp(synced_at))
       : h("div", { class: "warn" }, "never synced"),
     h("div", { class: "detail" }, `every ${duration(every_ms)}`, node && [" to ", link("nodes", node)]));
+}
+
+/**
+ * @param {{node: ?string, in_sync: boolean, copied_percent: ?number, problem: ?string}} mirror
+ * @returns {Element}
+ */
+function mirrorStatus({ node, in_sync, copied_percent, problem }) {
+  const progress = copied_percent == null ? "being prepared" : `${copied_percent} % copied`;
+  return h("div", { class: "status" },
+    problem ? failureNote("not in sync", problem) : h("div", { class: in_sync ? "good" : "warn" }, in_sync ? "in sync" : progress),
+    h("div", { class: "detail" }, "mirror", node && [" on ", link("nodes", node)]));
 }
 
 /**

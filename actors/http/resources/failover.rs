@@ -1,4 +1,4 @@
-//! Previews and begins the failover of volumes to their standby copies, or confirms that there was none.
+//! Previews and begins the failover of volumes to their standby copies or mirrors, or confirms that there was none.
 
 use mill_api::standbys::{CONFIRM, FAIL_OVER, FailoverPreview, PREVIEW};
 use mill_api::transfers::Transfer;
@@ -8,9 +8,12 @@ use mill_control::leader::disks::is_away;
 use mill_control::leader::standbys::can_take_over;
 use mill_control::leader::transfers::{VolumeGroup, ids_of, new_transfer};
 use mill_drivers::error_chain;
+use mill_drivers::volumes::{VolumeError, Volumes};
+use mill_fsm::mirror::Mirror;
 use mill_fsm::presence::Presence;
 use mill_fsm::transfer::TransferKind;
-use mill_fsm::{DataCommand, DataRefusal, Rejected};
+use mill_fsm::{Cluster, DataCommand, DataRefusal, Rejected};
+use mill_model::mirror::MirrorCopy;
 use mill_model::outage::Reachability;
 use mill_model::{NodeId, Phase, Timestamp, VolumeId};
 use mill_views::View;
@@ -102,8 +105,74 @@ async fn confirm(Call { server, caller, cluster, .. }: Call, id: VolumeId) -> An
             })?;
         }
     }
+    if let Some(mirror) = cluster.mirror_of(&id) {
+        confirm_mirror(&*server.backend.drivers().volumes, &cluster, mirror).await.map_err(|error| {
+            ApiError::new(Code::Conflict, format!("`{id}` can't be confirmed")).because(error_chain(&error))
+        })?;
+    }
     server.backend.confirmations().confirm(&cluster, &id);
     Ok(volume)
+}
+
+/// Accepts the primary's copies although they were restored from a snapshot.
+async fn confirm_mirror(
+    volumes: &dyn Volumes,
+    cluster: &Cluster,
+    mirror: &Mirror,
+) -> Result<(), VolumeError> {
+    let epoch = mirror.pair.primary_epoch;
+    let copies: Vec<MirrorCopy> =
+        mirror.volume_ids().map(|id| cluster.mirror_copy(mirror, id, mirror.pair.primary)).collect();
+    for copy in copies {
+        if volumes.inspect_copy(&copy).await?.files.is_some_and(|files| files.epoch < epoch) {
+            volumes.close_copy(&copy, Some(epoch)).await?;
+        }
+    }
+    Ok(())
+}
+
+/// A mirror needs a person only if its secondary can't vouch for its copy.
+fn check_mirror(view: &View<'_>, id: &VolumeId, mirror: &Mirror) -> Answer<Failover> {
+    let cluster = view.cluster;
+    let from = mirror.pair.primary;
+    let home =
+        cluster.volumes.get(id).map_or_else(|| view.node_name(from), |volume| volume.node_name.clone());
+    let refuse = |reason: String, hint: String| {
+        Err(ApiError::new(Code::Conflict, format!("`{id}` can't fail over")).because(reason).hint(hint))
+    };
+    if !is_away(cluster, &view.down, from) && mirror.primary_report.trouble.is_none() {
+        return refuse(
+            format!("it is on {home}, which is up"),
+            format!("`mill volume move {id}` loses no data"),
+        );
+    }
+    let Some(to) = mirror.pair.secondary.filter(|_| mirror.has_usable_copy()) else {
+        let hint = format!(
+            "start {home} again. If its disk is lost: `mill remove {home}`, then `mill volume restore {id}`"
+        );
+        return refuse("its mirror has no complete copy".to_owned(), hint);
+    };
+    let node = view.node_name(to);
+    if view.down.contains(&to) {
+        return refuse(format!("its mirror is on {node}, which is down"), format!("start {node} again"));
+    }
+    let Some(synced_at) = mirror.copy_complete_at.filter(|_| !mirror.is_in_sync()) else {
+        return refuse(
+            format!("{node} takes over automatically"),
+            "wait half a minute, and check `mill status`".to_owned(),
+        );
+    };
+    if let Some(other) = cluster.unmirrored_neighbour(mirror) {
+        let hint = format!(
+            "start {home} again. If its disk is lost: `mill remove {home}`, fail over, then `mill volume restore {other}`"
+        );
+        return refuse(format!("its services also need {other}, which has no copy on {node}"), hint);
+    }
+
+    let mut volumes = VolumeGroup::new();
+    volumes
+        .extend(mirror.volume_ids().filter_map(|id| Some((id.name.clone(), cluster.volumes.get(&id)?.size))));
+    Ok(Failover { volumes, from, to, synced_at })
 }
 
 fn check(view: &View<'_>, id: &VolumeId) -> Answer<Failover> {
@@ -114,6 +183,9 @@ fn check(view: &View<'_>, id: &VolumeId) -> Answer<Failover> {
     let refuse = |reason: String, hint: String| {
         Err(ApiError::new(Code::Conflict, format!("`{id}` can't fail over")).because(reason).hint(hint))
     };
+    if let Some(mirror) = cluster.mirror_of(id).filter(|mirror| mirror.has(id)) {
+        return check_mirror(view, id, mirror);
+    }
     let group = cluster.standby_group(id);
     let is_up = !is_away(cluster, &view.down, volume.node);
     if is_up && !volume.is_missing() && !group.iter().any(|(_, other, _)| other.is_missing()) {

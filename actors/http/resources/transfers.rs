@@ -70,6 +70,14 @@ pub(crate) fn refused(refusal: &DataRefusal) -> ApiError {
             Code::Conflict,
             format!("`mill volume failover {id}` uses the copy, and `mill volume reset {id}` discards it"),
         ),
+        DataRefusal::OnlyMirror(id) => (
+            Code::Conflict,
+            format!("`mill volume failover {id}` uses the mirror, and `mill volume reset {id}` gives it up"),
+        ),
+        DataRefusal::MirrorInTheWay(_) => (
+            Code::Conflict,
+            "move it without `--size`, once `mill volume list` shows all mirrors of the project".to_owned(),
+        ),
         DataRefusal::Missing(id) => (
             Code::Conflict,
             format!(
@@ -129,8 +137,10 @@ async fn begin(call: Call, id: VolumeId, request: TransferRequest) -> Answer<Tra
     }
     if let Some(active) = cluster.transfer_of(&id).filter(|_| request.kind != TransferKind::Verify) {
         // A client that was interrupted follows it again.
-        let is_same =
-            active.kind == kind && kind != Kind::Import && asked.is_none_or(|node| node == active.to);
+        let is_same = active.kind == kind
+            && kind != Kind::Import
+            && asked.is_none_or(|node| node == active.to)
+            && request.size.is_none_or(|size| active.volumes.get(&id.name) == Some(&Some(size)));
         return if is_same {
             Ok(show(&call, active).await)
         } else {

@@ -2,6 +2,7 @@
 
 mod backup;
 mod cloud;
+mod mirror;
 mod receive;
 mod send;
 mod slots;
@@ -75,6 +76,9 @@ pub(super) async fn execute(
         }
         Operation::Writers(operation) => return resources.writers.execute(node, pauses, operation).await,
         Operation::Backup(operation) => return Ok(resources.backup.execute(node, slots, operation).await?),
+        Operation::Mirror(operation) => {
+            return mirror::execute(&*node.outside.drivers.volumes, operation).await;
+        }
         Operation::Cloud(operation) => return cloud::execute(node, operation).await,
     }
     log.catch_up().await?;

@@ -25,7 +25,10 @@ pub(super) async fn execute(
             return found.map(Reply::Inspected).map_err(failed);
         }
         StorageOperation::FindData(stamp) => {
-            return volumes.has(id, stamp).await.map(Reply::Found).map_err(failed);
+            // A mirror's other copy has the same stamp, but may be old or incomplete.
+            let owner = node.cluster().volumes.get(id).map(|volume| volume.node);
+            let is_primary = volumes.marked_by(id).await.map_err(failed)?.is_none_or(|it| Some(it) == owner);
+            return volumes.has(id, stamp).await.map(|has| Reply::Found(has && is_primary)).map_err(failed);
         }
         StorageOperation::MountDisk(disk) => {
             return match volumes.mount_disk(id, disk).await {

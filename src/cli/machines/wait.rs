@@ -7,6 +7,7 @@ use mill_api::allocs::WorkloadKind;
 use mill_api::services::Service;
 use mill_api::status::Status;
 use mill_model::NodeName;
+use mill_model::availability::{FailureOutcome, Verdict};
 use tokio::time::{Instant, sleep};
 
 use super::selection::is_up;
@@ -66,7 +67,10 @@ pub(crate) async fn recovery(
     let check = async || {
         let since = healthy_since.take();
         latest = api.status().await?;
-        if let Some(obstacle) = also(&latest).or_else(|| regression(before, &latest)) {
+        if let Some(obstacle) = also(&latest)
+            .or_else(|| regression(before, &latest))
+            .or_else(|| lost_availability(before, &latest))
+        {
             return Ok(Some(obstacle));
         }
         let since = *healthy_since.insert(since.unwrap_or_else(Instant::now));
@@ -76,6 +80,15 @@ pub(crate) async fn recovery(
     };
     until(ui, limit + HEALTHY_FOR, check).await?;
     Ok(latest)
+}
+
+/// Finds a project that doesn't survive the next node's reboot yet, as while its mirror catches up.
+fn lost_availability(before: &Status, now: &Status) -> Obstacle {
+    let survives = |verdict: &Verdict| verdict.required && verdict.outcome == FailureOutcome::Survives;
+    let survived = |project| before.availability.iter().any(|old| old.project == project && survives(old));
+    let verdict =
+        now.availability.iter().find(|it| it.required && !survives(it) && survived(it.project.clone()))?;
+    Some(format!("{}: {}", verdict.summary(), verdict.causes.first()?.reason))
 }
 
 /// Finds something that worked before and doesn't now. Earlier problems must not block maintenance.

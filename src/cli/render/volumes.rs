@@ -1,5 +1,6 @@
-//! Prints the table of volumes, with their backups and standby copies.
+//! Prints the table of volumes, with their backups and second copies.
 
+use mill_api::mirrors::MirrorStatus;
 use mill_api::standbys::StandbyStatus;
 use mill_api::volumes::Volume;
 use mill_model::limits::VOLUME_NEARLY_FULL_PERCENT;
@@ -11,6 +12,7 @@ use crate::volumes;
 pub(crate) fn list(all: &[Volume], terminal: &Terminal) -> String {
     let left = |head| (head, Align::Left);
     let has_standbys = all.iter().any(|volume| volume.standby.is_some());
+    let has_mirrors = all.iter().any(|volume| volume.mirror.is_some());
     let heads = [
         left("VOLUME"),
         left("NODE"),
@@ -21,7 +23,8 @@ pub(crate) fn list(all: &[Volume], terminal: &Terminal) -> String {
         ("DATA", Align::Right),
         left("BACKUP"),
     ];
-    let mut table = Table::new(heads.into_iter().chain(has_standbys.then(|| left("STANDBY"))));
+    let copies = [has_standbys.then(|| left("STANDBY")), has_mirrors.then(|| left("MIRROR"))];
+    let mut table = Table::new(heads.into_iter().chain(copies.into_iter().flatten()));
     for volume in all {
         let node = match &volume.moving_to {
             _ if volume.node_removed => format!("{} (removed)", volume.node),
@@ -65,6 +68,9 @@ pub(crate) fn list(all: &[Volume], terminal: &Terminal) -> String {
         if has_standbys {
             standby_cell(row, volume.standby.as_ref(), terminal);
         }
+        if has_mirrors {
+            mirror_cell(row, volume.mirror.as_ref());
+        }
     }
     table.render(terminal)
 }
@@ -77,6 +83,26 @@ fn standby_cell(row: &mut Table, standby: Option<&StandbyStatus>, terminal: &Ter
         None => "-".to_owned(),
     };
     if standby.is_some_and(|it| it.problem.is_some()) {
+        row.painted(Colour::Red, text);
+    } else {
+        row.cell(text);
+    }
+}
+
+fn mirror_cell(row: &mut Table, mirror: Option<&MirrorStatus>) {
+    let Some(mirror) = mirror else {
+        row.cell("-");
+        return;
+    };
+    let text = match (&mirror.node, &mirror.problem, mirror.copied_percent) {
+        (Some(node), ..) if mirror.in_sync => format!("{node}, in sync"),
+        (Some(node), Some(_), _) => format!("{node}, not in sync"),
+        (Some(node), None, Some(percent)) => format!("{node}, {percent}% copied"),
+        (Some(node), None, None) => format!("{node}, connecting"),
+        (None, Some(problem), _) => format!("none: {problem}"),
+        (None, None, _) => "being prepared".to_owned(),
+    };
+    if mirror.problem.is_some() {
         row.painted(Colour::Red, text);
     } else {
         row.cell(text);

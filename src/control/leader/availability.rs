@@ -3,6 +3,8 @@
 //! It takes a node away, and asks the scheduler for the replacements of its replicas, in the leader's order. The simulation
 //! compares the result with the real failover.
 
+mod mirrors;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use mill_fsm::{Cluster, Step};
@@ -13,6 +15,7 @@ use mill_model::{
 };
 use mill_scheduler::{CandidateNodes, NodeView, Request, Unplaceable};
 
+pub use self::mirrors::planned as volumes_to_mirror;
 use super::forecast::forecast;
 use super::placement::{DownNodes, give_back, host_port_clash, replicas, views};
 
@@ -35,6 +38,10 @@ pub enum Obstacle {
         name: VolumeName,
         path: String,
     },
+    /// The mirror that a volume needs lacks some writes, or doesn't exist yet.
+    Mirror(VolumeName),
+    /// A volume needs a mirror, but its node or all other nodes can't have one.
+    NoDrbd,
     /// The service's only replica has an anonymous volume at this path.
     AnonymousVolume(String),
     /// The service mounts this path of the node.
@@ -56,6 +63,8 @@ pub struct Layout<'a> {
     projects: BTreeMap<&'a ProjectName, Vec<Placed<'a>>>,
     /// The project that a deploy changes. Its copies of images and volumes are still to be made.
     planned: Option<&'a ProjectName>,
+    /// The volumes that have a mirror, or are to get one.
+    mirrored: BTreeSet<VolumeId>,
 }
 
 struct Placed<'a> {
@@ -83,7 +92,8 @@ impl<'a> Layout<'a> {
             });
             projects.insert(name, placed.collect());
         }
-        Self { cluster, down, nodes: views(cluster, down), projects, planned: None }
+        let mirrored = mirrors::present(cluster);
+        Self { cluster, down, nodes: views(cluster, down), projects, planned: None, mirrored }
     }
 
     /// Returns the layout after these steps, as [`Cluster::preview`] makes them. `away` get no new replicas.
@@ -113,6 +123,8 @@ impl<'a> Layout<'a> {
             placed.push(Placed { spec, nodes });
         }
         self.projects.insert(&target.name, placed);
+        self.mirrored.retain(|id| id.project != target.name);
+        self.mirrored.extend(mirrors::planned(target));
         Self { planned: Some(&target.name), ..self }
     }
 
@@ -186,7 +198,8 @@ impl<'a> Layout<'a> {
         let sidecars = || self.with_sidecars(project, spec).skip(1);
         let needs: Vec<_> =
             sidecars().map(|it| (&it.name, Request::new(&it.container, &it.place, None))).collect();
-        let mut request = Request::new(&spec.container, &spec.place, None);
+        let site = if elsewhere.is_empty() { self.secondary_site(project, spec) } else { None };
+        let mut request = Request::new(&spec.container, &spec.place, site);
         request.resources = needs.iter().map(|(_, it)| it.resources).fold(request.resources, Resources::plus);
         let mut candidates = CandidateNodes::new(views, request, elsewhere.iter().copied())
             .with_policy(self.cluster.settings.placement)
@@ -227,7 +240,9 @@ impl<'a> Layout<'a> {
                 );
             }
             for mount in container.persistent_volumes().filter(|mount| !mount.cloud) {
-                if is_disposable(services(), &mount.name) {
+                if self.is_mirrored(project, &mount.name) {
+                    ties.extend(self.mirror_obstacle(project, Some(&mount.name), node));
+                } else if is_disposable(services(), &mount.name) {
                     disposable = true;
                 } else if self.has_standby(project, spec, &mount.name, node) {
                     ties.push(Obstacle::Standby(mount.name.clone()));
@@ -240,7 +255,9 @@ impl<'a> Layout<'a> {
             if !is_copied && !owner.per_node && (owner.replicas <= 1 || disposable) {
                 let kept =
                     container.options.anonymous_volumes.iter().filter(|it| !spec.is_disposable(&it.path));
-                ties.extend(kept.map(|volume| Obstacle::AnonymousVolume(volume.path.clone())));
+                ties.extend(
+                    kept.filter_map(|volume| self.anonymous_obstacle(project, spec, &volume.path, node)),
+                );
             }
         }
         if disposable && ties.is_empty() {

@@ -14,6 +14,7 @@ mod fetches;
 mod forecast;
 mod handover;
 mod losses;
+pub mod mirrors;
 pub mod monitoring;
 mod order;
 mod per_node;
@@ -179,6 +180,7 @@ pub fn decide(facts: &LeaderInput<'_>, random: &mut dyn FnMut() -> u64) -> Decis
     disposable::discard_lost(facts, &idle, &mut decision);
     transfers::advance(facts, &idle, &mut decision);
     standbys::advance(facts, &idle, &mut decision);
+    mirrors::advance(facts, &idle, random, &mut decision);
     rebalance::advance(facts, &idle, &mut decision);
     retention::ended(facts, &mut decision);
     previews::expire(facts, &mut decision);

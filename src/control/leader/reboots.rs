@@ -6,9 +6,10 @@ use std::collections::BTreeMap;
 
 use mill_fsm::{Alloc, Cluster, Runnable};
 use mill_model::reboot::{RebootEffect, RebootImpact};
-use mill_model::{NodeId, Workload};
+use mill_model::{NodeId, VolumeId, Workload};
 
 use super::desired_target;
+use super::mirrors::switch_target;
 use super::placement::{DownNodes, PlacementRequest, Placer, has_data};
 use super::sidecars::Sidecars;
 
@@ -63,7 +64,13 @@ fn outcome(
         return (RebootEffect::Moves, 0);
     };
     if has_data(cluster, first) {
-        return (RebootEffect::KeepsVolume, wanted.len());
+        let mut volumes = cluster.mounts_of(first).map(|it| VolumeId::new(&workload.project, &it.name));
+        let is_switched = volumes.next().is_some_and(|id| switch_target(cluster, down, &id).is_some());
+        return if is_switched {
+            (RebootEffect::Restarts, 0)
+        } else {
+            (RebootEffect::KeepsVolume, wanted.len())
+        };
     }
     if spec.per_node {
         return (RebootEffect::PerNode, 0);

@@ -42,6 +42,9 @@ pub fn requests(cluster: &Cluster) -> Vec<StandbyRequest<'_>> {
                 continue;
             };
             let volumes = group_of(cluster, &id);
+            if ids_of((project, &volumes)).any(|id| cluster.mirror_of(&id).is_some()) {
+                continue;
+            }
             let first = ids_of((project, &volumes)).next().unwrap_or(id);
             let new =
                 StandbyRequest { project, volumes, every: policy.every, home: volume.node, named: None };

@@ -5,6 +5,7 @@ mod directories;
 mod handover;
 mod lifecycle;
 mod losses;
+mod mirrors;
 mod outages;
 mod per_node;
 mod places;

@@ -18,6 +18,7 @@ use mill_model::{Bytes, ContainerSpec, NodeId, ProjectName, Timestamp, Timings, 
 use mill_scheduler::{CandidateNodes, NodeView, Request};
 
 use super::fetches::want;
+use super::mirrors::switch_target;
 use super::placement::{DownNodes, coming_spec, drains_volumes, views};
 use super::{Decision, LeaderInput, disks};
 use crate::prefetch::PrefetchState;
@@ -50,7 +51,7 @@ pub fn ids_of((project, volumes): (&ProjectName, &VolumeGroup)) -> impl Iterator
     volumes.keys().map(move |name| VolumeId::new(project, name))
 }
 
-/// Returns a node that can run the users of these volumes, or each node's reason: that of their standby copies, else the one with the
+/// Returns a node that can run the users of these volumes, or each node's reason: that of their second copies, else the one with the
 /// most free memory. `veto` gives further reasons.
 pub fn choose_node(
     cluster: &Cluster,
@@ -68,12 +69,17 @@ pub fn choose_node(
             let _ = reserve_users(cluster, node, &other.project, &other.volumes);
         }
     }
-    let standby = ids_of((project, volumes)).find_map(|id| Some(cluster.standby(&id)?.node));
+    let node_of_copy = |id: VolumeId| {
+        cluster.standby(&id).map(|standby| standby.node).or_else(|| cluster.mirror_of(&id)?.pair.secondary)
+    };
+    let has_copies = ids_of((project, volumes)).find_map(node_of_copy);
     let (mut fitting, mut reasons) = (vec![], vec![]);
     for node in &mut nodes {
         let veto = veto(node.id).or_else(|| disks::veto(cluster, (project, volumes), node.id));
         match veto.map_or_else(|| reserve_users(cluster, node, project, volumes), Err) {
-            Ok(()) => fitting.push((Some(node.id) != standby, std::cmp::Reverse(node.free.memory), node.id)),
+            Ok(()) => {
+                fitting.push((Some(node.id) != has_copies, std::cmp::Reverse(node.free.memory), node.id));
+            }
             Err(reason) if reason.is_empty() => {}
             Err(reason) => reasons.push(format!("{}: {reason}", node.name)),
         }
@@ -135,16 +141,18 @@ fn place_after_restore(cluster: &Cluster, project: &ProjectName, user: VolumeUse
     user.place.iter().filter(|place| !is_lost || !matches!(place, Place::Node { .. })).cloned().collect()
 }
 
-/// Returns the volumes on drained nodes that aren't being moved yet.
+/// Returns the volumes on drained nodes that aren't being moved yet. A drain that leaves volumes still switches mirrors.
 pub fn due_moves(cluster: &Cluster, down: &DownNodes, now: Timestamp, timings: &Timings) -> Vec<DueMove> {
-    let is_emptied = |node: NodeId| !down.contains(&node) && drains_volumes(cluster, node);
+    let is_drained =
+        |node: NodeId| !down.contains(&node) && cluster.nodes.get(&node).is_some_and(|it| it.drains);
     let (mut due, mut seen) = (vec![], BTreeSet::new());
     for (id, volume) in cluster
         .volumes
         .iter()
-        .filter(|(_, volume)| is_emptied(volume.node) && !volume.is_deleted && volume.directory.is_none())
+        .filter(|(_, volume)| is_drained(volume.node) && !volume.is_deleted && volume.directory.is_none())
     {
-        if seen.contains(id) {
+        let stays = !drains_volumes(cluster, volume.node) && switch_target(cluster, down, id).is_none();
+        if stays || seen.contains(id) {
             continue;
         }
         let (project, volumes) = (&id.project, group_of(cluster, id));
@@ -182,7 +190,7 @@ pub(super) fn advance(facts: &LeaderInput<'_>, idle: &DownNodes, decision: &mut 
         let step = next_step(facts, idle, transfer, decision);
         decision.commands.extend(step.map(|step| DataCommand::AdvanceTransfer(transfer.id, step).into()));
     }
-    if facts.cluster.nodes.values().any(mill_fsm::Node::drains_volumes) {
+    if facts.cluster.nodes.values().any(|node| node.drains) {
         begin_move(facts, idle, decision);
     }
 }
@@ -200,6 +208,10 @@ fn next_step(
         // Nodes of version 0.1 begin such a move of a deleted volume.
         _ if transfer.volumes.is_empty() => Some(TransferStep::Fail("the volume is deleted".to_owned())),
         TransferState::Paused { .. } if is_away => Some(TransferStep::Resume),
+        TransferState::Copying if transfer.is_switch => {
+            let mirror = transfer.volume_ids().find_map(|id| cluster.mirror_of(&id))?;
+            (mirror.is_in_sync() && !is_away).then_some(TransferStep::Copied(Bytes(0)))
+        }
         // The node completes a move, after the last changes.
         TransferState::Paused { at } => (transfer.from().is_none()
             && cluster.transfer_users(transfer).next().is_none())
@@ -282,6 +294,7 @@ pub fn new_transfer(
         state: TransferState::Copying,
         bytes: Bytes(0),
         standby: None,
+        is_switch: false,
         clean_task: None,
         origins: [].into(),
     }

@@ -83,6 +83,8 @@ pub struct Leftover {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LeftoverKind {
+    /// The DRBD device of a mirrored volume. Its data stays.
+    Mirror,
     /// A container with all that belongs to it: task, record, snapshot, lease, cgroup, runc's state.
     Container,
     /// A process: a shim without its container, or a containerd of Mill's own.
@@ -109,6 +111,7 @@ impl LeftoverKind {
     /// In one word.
     pub const fn word(self) -> &'static str {
         match self {
+            Self::Mirror => "mirror",
             Self::Container => "container",
             Self::Process => "process",
             Self::Cgroup => "cgroup",

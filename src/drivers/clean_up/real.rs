@@ -19,6 +19,7 @@ use crate::datapath::KernelDatapath;
 use crate::mesh;
 use crate::mounts::{resolved, resolved_place};
 use crate::process;
+use crate::volumes::{self, LocalVolumes, MirroredCopies as _};
 
 /// In the root of a containerd that has ever run: its records.
 const RECORDS: &str = "io.containerd.metadata.v1.bolt/meta.db";
@@ -156,6 +157,17 @@ impl MachineSweep {
         self.place.containerds.iter().cloned().chain([own]).collect()
     }
 
+    fn volumes(&self) -> LocalVolumes {
+        let directory = self.place.data.join(volumes::DIRECTORY);
+        LocalVolumes::new(directory, &self.place.cgroup_parent, Arc::clone(&self.timings))
+    }
+
+    async fn remove_mirror(&self, name: &str) -> Result<(), SweepError> {
+        let Ok(id) = name.parse() else { return Ok(()) };
+        let stopped = self.volumes().stop_copy(&id).await;
+        stopped.map_err(|error| system("stop the mirror of", Path::new(name))(io::Error::other(error)))
+    }
+
     async fn remove_container(&self, left: &Leftover) -> Result<(), SweepError> {
         let (Some(socket), Ok(name)) = (&left.containerd, left.name.parse()) else { return Ok(()) };
         let config = RuntimeConfig {
@@ -238,6 +250,9 @@ impl CleanUp for MachineSweep {
         let (mut after, mut known) = (vec![], BTreeSet::new());
         let (named, strangers) = self.names()?;
         let containerds = self.containerds().await?;
+        // A container on a frozen mirror can't be removed.
+        let mirrors = self.volumes().running_mirrors();
+        found.left.extend(mirrors.iter().map(|id| Leftover::of(LeftoverKind::Mirror, id.to_string())));
         for containerd in &containerds {
             let socket = containerd.socket();
             let contents = store::look(containerd).await;
@@ -293,6 +308,7 @@ impl CleanUp for MachineSweep {
 
     async fn remove(&mut self, left: &Leftover) -> Result<(), SweepError> {
         match left.kind {
+            LeftoverKind::Mirror => self.remove_mirror(&left.name).await,
             LeftoverKind::Container => self.remove_container(left).await,
             LeftoverKind::Process => self.remove_process(&left.name).await,
             LeftoverKind::Cgroup => self.remove_cgroup(&left.name).await,

@@ -47,7 +47,8 @@ impl HostDrivers {
             cache: data.join(store::DIRECTORY).join("files"),
         };
         let datapath = containers.datapath().clone();
-        let volumes = LocalVolumes::new(data.join(volumes::DIRECTORY), Arc::clone(timings));
+        let volumes =
+            LocalVolumes::new(data.join(volumes::DIRECTORY), &runtime.cgroup_parent, Arc::clone(timings));
         let drivers = Drivers {
             datapath: Arc::new(datapath.clone()),
             containers: Arc::new(containers),

@@ -18,14 +18,7 @@ use super::{
     Change, Mesh, MeshBackend, MeshError, MeshSpec, PathMtus, PeerState, Peers, aside, path, refused, routes,
     tunnel,
 };
-use crate::netlink::{ACKNOWLEDGED, DUMP, Request, attribute, attributes};
-
-/// Netlink controller that returns the number of a family (linux/genetlink.h): its own number, the command, and the
-/// attributes with number and name.
-const CONTROL: u16 = 16;
-const GET_FAMILY: u8 = 3;
-const FAMILY_ID: u16 = 1;
-const FAMILY_NAME: u16 = 2;
+use crate::netlink::{ACKNOWLEDGED, DUMP, Request, attribute, attributes, generic};
 
 /// Commands of the WireGuard family (linux/wireguard.h).
 const GET_DEVICE: u8 = 0;
@@ -189,11 +182,7 @@ impl Mesh for KernelMesh {
 
 /// Returns the number of WireGuard's netlink family. The request makes the kernel load the module, if there is one.
 fn family() -> Result<u16, Errno> {
-    let request =
-        Request::new(CONTROL, ACKNOWLEDGED, &[GET_FAMILY, 1, 0, 0]).with(FAMILY_NAME, b"wireguard\0");
-    let answers = request.ask(Some(GENERIC))?;
-    let id = answers.iter().find_map(|answer| attribute(answer.get(4..)?, FAMILY_ID)?.first_chunk());
-    id.map(|id| u16::from_ne_bytes(*id)).ok_or(Errno::NOENT)
+    Ok(generic::family(c"wireguard")?.id)
 }
 
 /// An interface, as the family is asked for it.

@@ -2,6 +2,7 @@
 //!
 //! Only the format of messages is defined here. The callers know the meaning of the numbers in them.
 
+pub(crate) mod generic;
 pub(crate) mod link;
 
 use netlink_packet_core::{NetlinkHeader, NetlinkMessage};

@@ -61,7 +61,7 @@ pub(super) fn stage(point: &Path, copy: NewCopy) -> Result<PathBuf, VolumeError>
     let (data, replaces) = (directory.join("data"), directory.join(REPLACES));
     std::fs::create_dir_all(&data).map_err(system("create", &data))?;
     if let Some(old) = copy.replaces {
-        files::replace(&replaces, &[text(old).as_bytes()]).map_err(system("write", &replaces))?;
+        files::replace(&replaces, &[stamp::text_of(old).as_bytes()]).map_err(system("write", &replaces))?;
     }
     data.ancestors().take(3).try_for_each(sync_parent)?;
     Ok(data)
@@ -109,6 +109,7 @@ pub(super) fn retire(point: &Path, stamp: Option<Timestamp>) -> Result<(), Volum
         rename(point, &directory.join("data"))?;
         sync_parent(point)?;
     }
+    super::mirror::forget(point).map_err(system("release", point))?;
     files::unless_gone(std::fs::remove_dir(point)).map_err(system("remove", point))?;
     stamp::remove(point)
 }
@@ -160,9 +161,5 @@ pub(super) fn remove_all(directory: &Path) -> Result<(), VolumeError> {
 }
 
 pub(super) fn beside(point: &Path, kind: &str, stamp: Option<Timestamp>) -> PathBuf {
-    point.with_extension(format!("{kind}-{}", text(stamp)))
-}
-
-fn text(stamp: Option<Timestamp>) -> String {
-    stamp.map_or_else(|| "unstamped".to_owned(), |stamp| stamp.0.to_string())
+    point.with_extension(format!("{kind}-{}", stamp::text_of(stamp)))
 }

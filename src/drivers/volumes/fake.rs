@@ -1,5 +1,6 @@
 //! Volumes without mounts.
 
+mod mirror;
 mod replaced;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -348,7 +349,12 @@ impl Volumes for FakeVolumes {
     async fn status(&self, id: &VolumeId) -> Option<VolumeStatus> {
         let size = self.copies().iter().rfind(|((known, _), _)| known == id)?.1.size;
         let tenths = |count| size.map(|size| Bytes(size.0 / 10 * count));
-        Some(VolumeStatus { size, used: tenths(9), free: tenths(1), ..VolumeStatus::default() })
+        Some(VolumeStatus {
+            size,
+            used: Some(tenths(9).unwrap_or_default()),
+            free: tenths(1),
+            ..VolumeStatus::default()
+        })
     }
 
     async fn keep_room(&self, _: &VolumeId) -> Result<(), VolumeError> {

@@ -26,6 +26,7 @@ use tracing::{info, warn};
 
 use super::loopback::{is_mounted, remove_lost_and_found};
 use super::mapped_image::{self, MappedImage};
+use super::mirror::{self, Mark};
 use super::programs::{rewrite, run};
 use super::{VolumeError, VolumeStatus, system};
 use crate::{error_chain, files, host};
@@ -65,10 +66,7 @@ impl Image {
         let fresh = self.file.with_extension("new");
         // A program of an earlier daemon may still write to the old one.
         files::remove(&fresh).map_err(system("remove", &fresh))?;
-        let file = File::create(&fresh).map_err(system("create", &fresh))?;
-        // btrfs would need new room for each block that is written again. Other file systems refuse the flag.
-        let _ = rustix::fs::ioctl_getflags(&file)
-            .and_then(|flags| rustix::fs::ioctl_setflags(&file, flags | IFlags::NOCOW));
+        let file = create_file(&fresh)?;
         let made = async {
             reserve(&fresh, size)?;
             // No blocks are kept for root. Discarding would give the reserved room back.
@@ -82,6 +80,11 @@ impl Image {
         sync_parent(&self.file)
     }
 
+    /// Creates its file without any content, for a mirror to fill.
+    pub(super) fn create_empty(&self) -> Result<(), VolumeError> {
+        create_file(&self.file).map(drop)
+    }
+
     /// Has it mounted, repaired and at least this large, as far as its other users allow. It isn't unmounted while `is_awaited`,
     /// because a container that is being started would get the bare directory.
     pub(super) async fn mount(
@@ -90,7 +93,10 @@ impl Image {
         is_awaited: bool,
         timings: &Timings,
     ) -> Result<(), VolumeError> {
-        if let Some(size) = size {
+        let mirror =
+            self.off_thread("find the mirror of", |image| mirror::device_to_mount(&image.point)).await?;
+        // A mirror enlarges its image itself.
+        if let (Some(size), None) = (size, &mirror) {
             self.begin_growth(size)?;
         }
         let mut is_damaged = false;
@@ -113,11 +119,14 @@ impl Image {
             }
         }
         self.off_thread("release the device of", |image| mapped_image::release(&image.file)).await?;
+        if let Some(device) = mirror {
+            return self.mount_mirrored(device, is_damaged).await;
+        }
         let is_attached = self.is_attached(timings).await?;
         if is_attached {
             warn!(image = %self.file.display(), "a volume is in use, and is checked or enlarged at a later start");
         } else {
-            self.check_and_grow(is_damaged).await?;
+            self.check_and_grow(&self.file, is_damaged).await?;
         }
 
         if !self.off_thread("mount", move |image| image.mount_mapped(is_attached)).await? {
@@ -153,8 +162,9 @@ impl Image {
         Ok(())
     }
 
-    /// Unmounts it, and forgets an enlargement that was begun. Its file is the caller's to remove or rename.
+    /// Unmounts it, and forgets its mirror and an enlargement that was begun. Its file is the caller's to remove or rename.
     pub(super) fn release(&self) -> Result<(), VolumeError> {
+        mirror::forget(&self.point).map_err(system("release", &self.file))?;
         self.unmount()?;
         mapped_image::release(&self.file).map_err(system("release the device of", &self.file))?;
         files::remove(&self.growth_mark).map_err(system("remove", &self.growth_mark))
@@ -210,7 +220,7 @@ impl Image {
         files::disk_bytes(&file).saturating_sub(used)
     }
 
-    fn length(&self) -> Result<Bytes, VolumeError> {
+    pub(super) fn length(&self) -> Result<Bytes, VolumeError> {
         Ok(Bytes(std::fs::metadata(&self.file).map_err(system("look at", &self.file))?.len()))
     }
 
@@ -229,7 +239,7 @@ impl Image {
     }
 
     /// Lengthens the file if it is shorter, and leaves the mark that its file system has to follow.
-    fn begin_growth(&self, size: Bytes) -> Result<(), VolumeError> {
+    pub(super) fn begin_growth(&self, size: Bytes) -> Result<(), VolumeError> {
         let (before, was_marked) = (self.length()?, self.grows());
         if size <= before {
             return Ok(());
@@ -247,24 +257,39 @@ impl Image {
     }
 
     /// The kernel does this only for a caller with `CAP_SYS_RESOURCE` (`ext4_resize_begin` in fs/ext4/resize.c).
-    async fn grow_mounted(&self) -> Result<(), VolumeError> {
+    pub(super) async fn grow_mounted(&self) -> Result<(), VolumeError> {
         let device =
             Path::new("/dev").join(self.device().map_err(system("find the device of", &self.point))?);
         let update = |image: &Self| MappedImage::find(&image.file)?.map(|it| it.update_size()).transpose();
-        if self.off_thread("enlarge the device of", update).await?.is_none() {
+        let is_mirrored = Mark::read(&self.point).is_ok_and(|mark| mark.is_some());
+        if !is_mirrored && self.off_thread("enlarge the device of", update).await?.is_none() {
             run("losetup", &["--set-capacity"], &[&device]).await?;
         }
         run("resize2fs", &[], &[&device]).await?;
         files::remove(&self.growth_mark).map_err(system("remove", &self.growth_mark))
     }
 
-    async fn check_and_grow(&self, is_damaged: bool) -> Result<(), VolumeError> {
+    /// Mounts the device of its mirror, through which all writes must go.
+    async fn mount_mirrored(&self, device: PathBuf, is_damaged: bool) -> Result<(), VolumeError> {
+        if self.off_thread("look at", |image| MappedImage::find(&image.file)).await?.is_none() {
+            self.check_and_grow(&device, is_damaged).await?;
+        }
+        let mount = move |image: &Self| match MappedImage::find(&image.file)? {
+            Some(mapped) => mapped.mount(&image.point),
+            None => MappedImage::create_on(&image.file, &File::open(device)?)?.mount(&image.point),
+        };
+        self.off_thread("mount", mount).await?;
+        remove_lost_and_found(&self.point)
+    }
+
+    /// `content` is its file, or a device with the same content.
+    async fn check_and_grow(&self, content: &Path, is_damaged: bool) -> Result<(), VolumeError> {
         // Without `-f` it takes no time unless the kernel has noted errors. resize2fs demands the whole check.
         let options: &[&str] = if is_damaged || self.grows() { &["-f", "-p"] } else { &["-p"] };
-        rewrite("e2fsck", options, &self.file).await?;
+        rewrite("e2fsck", options, content).await?;
         if self.grows() {
             let length = self.length()?;
-            rewrite("resize2fs", &[], &self.file).await?;
+            rewrite("resize2fs", &[], content).await?;
             // It cuts off a rest that is too short for a block group, and the next mount would enlarge it again.
             let file = File::options().write(true).open(&self.file);
             file.and_then(|file| file.set_len(length.0)).map_err(system("size", &self.file))?;
@@ -304,7 +329,7 @@ impl Image {
         files::off_thread(move || work(&image)).await.flatten().map_err(system(doing, &self.file))
     }
 
-    async fn is_attached(&self, timings: &Timings) -> Result<bool, VolumeError> {
+    pub(super) async fn is_attached(&self, timings: &Timings) -> Result<bool, VolumeError> {
         let mut pauses = timings.loop_detach_pauses.into_iter();
         while !run("losetup", &["--associated"], &[&self.file]).await?.is_empty() {
             let Some(pause) = pauses.next() else { return Ok(true) };
@@ -329,8 +354,16 @@ impl Image {
     }
 }
 
+fn create_file(path: &Path) -> Result<File, VolumeError> {
+    let file = File::create(path).map_err(system("create", path))?;
+    // btrfs would need new room for each block that is written again. Other file systems refuse the flag.
+    let _ = rustix::fs::ioctl_getflags(&file)
+        .and_then(|flags| rustix::fs::ioctl_setflags(&file, flags | IFlags::NOCOW));
+    Ok(file)
+}
+
 /// Takes room on the node's disk for the whole file, unless too little would stay free.
-fn reserve(path: &Path, size: Bytes) -> Result<(), VolumeError> {
+pub(super) fn reserve(path: &Path, size: Bytes) -> Result<(), VolumeError> {
     let file = File::options().write(true).open(path).map_err(system("open", path))?;
     let held = files::disk_bytes(&file.metadata().map_err(system("look at", path))?);
     let room = host::disk(path).map_or(Bytes(u64::MAX), |disk| reservable(disk.free, disk.size));

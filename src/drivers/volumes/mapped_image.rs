@@ -2,7 +2,7 @@
 //! it is mounted.
 //!
 //! The device is `linear`, which passes I/O through. While a snapshot exists it is `snapshot-origin`, which first saves each block
-//! that is about to be overwritten.
+//! that is about to be overwritten. A mirror puts its own device below it, and takes that away again, while the image is mounted.
 //!
 //! # Why
 //! - **The device is named after the image's inode.** A container keeps its mount when the node's is gone, and the image may be
@@ -17,11 +17,12 @@ use std::time::Duration;
 
 use rustix::mount::MountFlags;
 
-use super::block::{LoopDevice, Mapper, OpenDevice, Table};
+use super::block::{LoopDevice, Mapper, OpenDevice, Table, number_of, sectors_of};
 
 const LINEAR: &str = "linear";
 const ORIGIN: &str = "snapshot-origin";
 const SNAPSHOT: &str = "snapshot";
+const ERROR: &str = "error";
 
 /// The unit in which overwritten data is saved: 32 KiB. The kernel keeps 32 bytes for each, so 100 GB of changes take 100 MB of memory.
 /// With a larger unit, each page that a database writes would copy more.
@@ -65,10 +66,14 @@ pub fn is_snapshot_intact(name: &str) -> io::Result<bool> {
 impl MappedImage {
     /// The image must not be attached to a loop device yet.
     pub(super) fn create(image: &Path) -> io::Result<Self> {
+        Self::create_on(image, attach(image)?.file())
+    }
+
+    /// `backing` is an open device with the image's content.
+    pub(super) fn create_on(image: &Path, backing: &File) -> io::Result<Self> {
         let mapper = Mapper::open()?;
         let name = name_of(image)?;
-        let backing = LoopDevice::attach(&File::options().read(true).write(true).open(image)?, image)?;
-        let device = mapper.create(&name, &table_of(LINEAR, &backing.number()?, backing.sectors()?))?;
+        let device = mapper.create(&name, &table_of(LINEAR, &number_of(backing)?, sectors_of(backing)?))?;
         Ok(Self { mapper, name, device })
     }
 
@@ -79,8 +84,62 @@ impl MappedImage {
         Ok(mapper.open_device(&name)?.map(|device| Self { mapper, name, device }))
     }
 
+    /// Returns the device that lies on the one at `backing`.
+    pub(super) fn find_above(backing: &Path) -> io::Result<Option<Self>> {
+        let holders =
+            Path::new("/sys/class/block").join(backing.file_name().unwrap_or_default()).join("holders");
+        for holder in std::fs::read_dir(holders)? {
+            let Ok(name) = std::fs::read_to_string(holder?.path().join("dm/name")) else { continue };
+            let name = name.trim();
+            if !name.ends_with(SNAPSHOT) {
+                let mapper = Mapper::open()?;
+                return Ok(mapper.open_device(name)?.map(|device| Self {
+                    mapper,
+                    name: name.to_owned(),
+                    device,
+                }));
+            }
+        }
+        Ok(None)
+    }
+
     pub(super) fn name(&self) -> &str {
         &self.name
+    }
+
+    /// Returns its `MAJOR:MINOR`.
+    pub(super) fn number(&self) -> io::Result<String> {
+        number_of(&self.device.file)
+    }
+
+    /// Returns true if its I/O goes to this open device.
+    pub(super) fn is_on(&self, backing: &File) -> io::Result<bool> {
+        Ok(backing_number(&self.mapper.table(&self.name)?) == number_of(backing)?)
+    }
+
+    /// Sends its I/O to another open device with the same content. Fails with [`io::ErrorKind::ResourceBusy`] while a snapshot is in use.
+    pub(super) fn move_to(&self, backing: &File) -> io::Result<()> {
+        let lock = self.lock()?;
+        self.reset(&lock)?;
+        self.mapper.replace_table(&self.name, &table_of(LINEAR, &number_of(backing)?, sectors_of(backing)?))
+    }
+
+    /// Fails all further I/O, also that of a snapshot, and lets go of the backing device. A process that still has the file system
+    /// mounted then keeps neither that device nor the name.
+    pub(super) fn cut_off(self) -> io::Result<()> {
+        let _lock = self.lock()?;
+        for name in [snapshot_name(&self.name), self.name.clone()] {
+            let Some(device) = self.mapper.open_device(&name)? else { continue };
+            let sectors = self.mapper.table(&name)?.sectors;
+            self.mapper.replace_table(
+                &name,
+                &Table { sectors, target: ERROR.to_owned(), parameters: String::new() },
+            )?;
+            self.mapper.remove_when_unused(&name)?;
+            self.mapper
+                .rename(&name, &format!("mill-failed-{}", number_of(&device.file)?.replace(':', "-")))?;
+        }
+        Ok(())
     }
 
     /// After an error the kernel stops writing, so that the damage doesn't spread.
@@ -114,7 +173,7 @@ impl MappedImage {
         let table = self.mapper.table(&self.name)?;
         let (backing, _) = open_backing(&table)?;
         backing.update_size()?;
-        self.mapper.replace_table(&self.name, &Table { sectors: backing.sectors()?, ..table })
+        self.mapper.replace_table(&self.name, &Table { sectors: sectors_of(backing.file())?, ..table })
     }
 
     /// Creates the device of a snapshot, which saves overwritten data in `changes`. It shows the live data, and must not be read,
@@ -123,7 +182,8 @@ impl MappedImage {
         let lock = self.lock()?;
         let origin = self.reset(&lock)?;
         // `N` keeps the index of saved chunks in memory, so writes to the origin wait for no flush.
-        let parameters = format!("{} {} N {CHUNK_SECTORS}", backing_number(&origin), changes.number()?);
+        let parameters =
+            format!("{} {} N {CHUNK_SECTORS}", backing_number(&origin), number_of(changes.file())?);
         let table = Table { sectors: origin.sectors, target: SNAPSHOT.to_owned(), parameters };
         self.mapper.create(&snapshot_name(&self.name), &table)
     }
@@ -162,6 +222,11 @@ impl Drop for TableLock<'_> {
         // Closing the device unlocks it too.
         let _ = self.0.unlock();
     }
+}
+
+/// Attaches an image to a loop device.
+pub(super) fn attach(image: &Path) -> io::Result<LoopDevice> {
+    LoopDevice::attach(&File::options().read(true).write(true).open(image)?, image)
 }
 
 /// Opens the loop device of a table. Also returns its directory in sysfs.

@@ -27,6 +27,7 @@ pub use fake::{FakeScratch, FakeVolumes};
 pub use loopback::LoopScratch;
 pub use mapped_image::is_snapshot_intact;
 pub use mill_model::volume::{Disk, NewCopy};
+pub use mirror::{MirroredCopies, supports_mirrors};
 pub use persistent::LocalVolumes;
 pub use replaced::{ReplacedCopies, ReplacedCopy};
 pub use standby::{StandbyCopies, StandbyCopy};
@@ -43,6 +44,7 @@ mod image;
 mod inspect;
 mod loopback;
 mod mapped_image;
+mod mirror;
 mod nfs;
 mod persistent;
 mod programs;
@@ -110,7 +112,9 @@ pub trait EphemeralVolumes: Send + Sync + 'static {
 
 /// A node's persistent volumes. Data with another stamp than the given one is foreign: it is set aside, never used or removed.
 #[async_trait]
-pub trait Volumes: DeviceSnapshots + ReplacedCopies + StandbyCopies + Send + Sync + 'static {
+pub trait Volumes:
+    DeviceSnapshots + MirroredCopies + ReplacedCopies + StandbyCopies + Send + Sync + 'static
+{
     /// Mounts a volume. Creates it if there is none, repairs a damaged one and enlarges a smaller one.
     async fn mount(
         &self,
@@ -297,6 +301,8 @@ pub enum VolumeError {
         "the node has lost the volume's data and begun a new volume, so the standby copy is left as it is. To use the copy, shut the node down and fail over. To discard it, deploy once without `standby`"
     )]
     Recreated,
+    #[error("it is mounted without device-mapper, as by Mill 0.3: restart its services with `mill restart`")]
+    NotMapped,
     #[error("the copy has become the volume already")]
     InPlace,
     #[error("the volume is being reverted to this copy")]

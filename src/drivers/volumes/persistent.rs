@@ -8,6 +8,7 @@
 //! - **A mount goes on when its caller stops waiting.** The check of a large volume takes longer than a start may, and the
 //!   next start finds it done.
 
+mod mirror;
 mod replaced;
 mod standby;
 mod volume;
@@ -44,14 +45,25 @@ pub struct LocalVolumes {
     /// Cloud volumes that have a mount point, each with its device once this daemon has mounted that.
     disks: Arc<Mutex<BTreeMap<VolumeId, Option<Disk>>>>,
     standby_locks: Arc<NamedLocks>,
+    /// The stamps of the copies that are marked as mirrored. It may still have one that was removed.
+    marks: Arc<Mutex<BTreeMap<VolumeId, Option<Timestamp>>>>,
+    cgroup_parent: String,
 }
 
 impl LocalVolumes {
-    /// Volumes below `directory`: `/var/lib/mill/volumes`.
-    pub fn new(directory: PathBuf, timings: Arc<Timings>) -> Self {
+    /// Volumes below `directory`, such as `/var/lib/mill/volumes`, for the containers below `cgroup_parent`.
+    pub fn new(directory: PathBuf, cgroup_parent: &str, timings: Arc<Timings>) -> Self {
         let disk_points = with_extension(&directory, |it| it == disk::EXTENSION);
         let disks = Arc::new(Mutex::new(disk_points.map(|(id, _)| (id, None)).collect()));
-        Self { directory, timings, known: Arc::default(), disks, standby_locks: Arc::default() }
+        Self {
+            marks: Arc::new(Mutex::new(mirror::read_marks(&directory))),
+            cgroup_parent: cgroup_parent.to_owned(),
+            directory,
+            timings,
+            known: Arc::default(),
+            disks,
+            standby_locks: Arc::default(),
+        }
     }
 
     /// Unmounts all volumes, as their machine goes down.

@@ -16,11 +16,14 @@ use crate::files;
 
 const ASIDE: &str = "aside-";
 
+/// Stands for the stamp of an early version's data, which has none.
+pub(super) const UNSTAMPED: &str = "unstamped";
+
 /// Returns true if the data at a volume's directory has this stamp. That of earlier versions has none.
 pub(super) fn matches(point: &Path, stamp: Option<Timestamp>) -> Result<bool, VolumeError> {
     let path = file(point);
     match std::fs::read_to_string(&path) {
-        Ok(text) => Ok(stamp.is_some_and(|stamp| text.trim() == stamp.0.to_string())),
+        Ok(text) => Ok(text.split_whitespace().next() == Some(&text_of(stamp))),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(stamp.is_none()),
         Err(error) => Err(system("read", &path)(error)),
     }
@@ -31,11 +34,17 @@ pub(super) fn claim(point: &Path, stamp: Option<Timestamp>) -> Result<(), Volume
     if matches(point, stamp)? {
         return Ok(());
     }
+    replace(point, stamp)
+}
+
+/// Sets any data at this directory aside, and gives the empty place a stamp.
+pub(super) fn replace(point: &Path, stamp: Option<Timestamp>) -> Result<(), VolumeError> {
     let image = Image::at(point);
     if image.exists()? {
         image.release()?;
         set_aside(point, &image.file, ".img")?;
     }
+    super::mirror::forget(point).map_err(system("release", point))?;
     if has_files(point)? {
         set_aside(point, point, "")?;
     }
@@ -50,6 +59,24 @@ pub(super) fn write(point: &Path, stamp: Option<Timestamp>) -> Result<(), Volume
             .map_err(system("write", &file(point))),
         None => remove(point),
     }
+}
+
+/// Adds a word to the stamp of a mirrored image, or takes it away. Versions before 0.4 then don't recognize the data, so they never
+/// mount it past its mirror. The data must have this stamp.
+pub(super) fn set_mirrored(point: &Path, stamp: Option<Timestamp>, is_mirrored: bool) -> std::io::Result<()> {
+    let path = file(point);
+    let text = format!("{}{}\n", text_of(stamp), if is_mirrored { " mirrored" } else { "" });
+    if !is_mirrored && stamp.is_none() {
+        files::remove(&path)
+    } else if std::fs::read_to_string(&path).is_ok_and(|present| present == text) {
+        Ok(())
+    } else {
+        files::replace(&path, &[text.as_bytes()])
+    }
+}
+
+pub(super) fn text_of(stamp: Option<Timestamp>) -> String {
+    stamp.map_or_else(|| UNSTAMPED.to_owned(), |stamp| stamp.0.to_string())
 }
 
 pub(super) fn remove(point: &Path) -> Result<(), VolumeError> {

@@ -1,6 +1,7 @@
 //! Tests persistent volumes with the kernel's loop devices and ext4.
 
 mod deleted;
+mod mirror;
 mod standby;
 
 use std::fs::{self, File};
@@ -31,7 +32,7 @@ impl Disk {
         let dir = tempfile::tempdir().unwrap();
         rustix::mount::mount("tmpfs", dir.path(), "tmpfs", MountFlags::empty(), c"size=256m").unwrap();
         let (volumes, point) = (
-            LocalVolumes::new(dir.path().join("volumes"), Arc::default()),
+            LocalVolumes::new(dir.path().join("volumes"), "/mill", Arc::default()),
             dir.path().join("volumes/shop/data"),
         );
         Self { dir, volumes, id: "shop/data".parse().unwrap(), point }
@@ -87,7 +88,7 @@ impl Drop for Disk {
 #[test]
 fn start_of_a_writer_counts_once_it_is_over() {
     let directory = tempfile::tempdir().unwrap();
-    let volumes = LocalVolumes::new(directory.path().join("volumes"), Arc::default());
+    let volumes = LocalVolumes::new(directory.path().join("volumes"), "/mill", Arc::default());
     let id: VolumeId = "shop/data".parse().unwrap();
     let start = volumes.begin_writer_start(&id);
     assert_eq!(volumes.writer_starts(&id), None);
@@ -378,7 +379,7 @@ async fn volume_above_half_of_its_disk_gives_its_free_space_to_its_copy() {
 #[tokio::test]
 async fn dense_copy_has_the_room_of_a_small_volume_that_was_enlarged() {
     let directory = tempfile::tempdir().unwrap();
-    let volumes = LocalVolumes::new(directory.path().to_owned(), Arc::default());
+    let volumes = LocalVolumes::new(directory.path().to_owned(), "/mill", Arc::default());
     let id: VolumeId = "shop/data".parse().unwrap();
     let size = Some(Bytes(512 << 20));
     let room = |path: &Path| {

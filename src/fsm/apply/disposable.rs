@@ -3,12 +3,10 @@
 use std::collections::BTreeMap;
 
 use mill_model::spec::is_disposable;
-use mill_model::{AllocId, Phase, VolumeId};
+use mill_model::{Phase, VolumeId};
 
-use crate::alloc::StopReason;
 use crate::cluster::Cluster;
 use crate::command::{ApplyResult, CommandOutput};
-use crate::invariants::ChangedState;
 use crate::rejected::DataRefusal;
 use crate::transfer::{Leftover, LeftoverKind};
 
@@ -22,6 +20,7 @@ impl Cluster {
         let coming = self.open_deploys(&id.project).map(|deploy| deploy.target.as_ref());
         let is_local = volume.disk.is_none() && volume.directory.is_none() && !volume.is_deleted;
         is_local
+            && self.mirror_of(id).is_none()
             && [&present].into_iter().chain(coming).all(|spec| match &volume.owner {
                 Some(owner) => spec.service(&owner.service).is_some_and(|it| it.is_disposable(&owner.path)),
                 None => is_disposable(spec.services.iter(), &id.name),
@@ -40,10 +39,7 @@ impl Cluster {
             lost.extend(self.volume_users(id).map(|(user, _)| (user.id.clone(), user.clone())));
         }
 
-        self.stop_allocs(&lost.keys().cloned().collect::<Vec<AllocId>>(), StopReason::Moved)?;
-        for user in lost.values() {
-            self.report_allocs(user.node, vec![self.fenced(user)], &mut ChangedState::default())?;
-        }
+        self.fence_users(&lost.into_values().collect::<Vec<_>>())?;
         for id in ids {
             self.drop_standby(id);
             if let Some(old) = self.volumes.remove(id) {

@@ -146,7 +146,7 @@ impl Cluster {
         let Some(node) = self.nodes.get(&id) else { return Err(Rejected::NoSuchNode(id)) };
         let (drained, drained_volumes) = (node.drains, node.drains_volumes());
         let node = Node { drains, keeps_volumes, ..node.clone() };
-        let ends_moves = drained_volumes && !node.drains_volumes();
+        let ends_moves = drained_volumes && !node.drains_volumes() || drained && !node.drains;
         self.nodes.insert(id, node);
         if drained != drains {
             self.record(EventKind::NodeDraining { node: id, drains });

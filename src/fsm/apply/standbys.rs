@@ -143,6 +143,9 @@ impl Cluster {
         let mut stamps = vec![];
         for id in ids {
             self.check_no_transfer(id)?;
+            if self.mirror_of(id).is_some() {
+                return Err(DataRefusal::Overtaken.into());
+            }
             let is_eligible = |it: &&Volume| {
                 !it.is_deleted && it.disk.is_none() && it.directory.is_none() && it.node != node
             };

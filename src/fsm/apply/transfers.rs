@@ -21,6 +21,7 @@ impl Cluster {
                 self.leftovers.remove(&leftover);
                 Ok(CommandOutput::Plain)
             }
+            DataCommand::Mirror(command) => self.run_mirror_command(command),
             DataCommand::Standby(volumes, step) => self.advance_standby(&volumes, step),
             DataCommand::ReportPresence(report) => self.report_presence(&report),
             DataCommand::ForgetDeletion(id, at) => {
@@ -54,7 +55,14 @@ impl Cluster {
 
     fn begin_transfer(&mut self, transfer: Transfer) -> ApplyResult {
         self.name_of(transfer.to)?;
-        let transfer = Transfer { standby: self.standby_for(&transfer), ..transfer };
+        let transfer = Transfer {
+            standby: self.standby_for(&transfer),
+            is_switch: self.is_switch(&transfer)?,
+            ..transfer
+        };
+        if transfer.is_switch && transfer.is_failover() {
+            return self.force_promotion(transfer).map(|()| CommandOutput::Plain);
+        }
         // A failover copies nothing, and must not wait for other transfers.
         if transfer.is_failover() {
             self.prepare_failover(&transfer)?;
@@ -121,6 +129,9 @@ impl Cluster {
             self.transfers.get(&id).filter(|it| it.is_active()).cloned().ok_or(DataRefusal::Overtaken)?;
         let at = self.time;
         transfer.state = match (step, &transfer.state) {
+            (TransferStep::Complete { .. }, _) if transfer.is_switch => {
+                return Err(DataRefusal::Overtaken.into());
+            }
             (TransferStep::Complete { .. }, _) if transfer.is_failover() => self.fail_over(&transfer)?,
             (TransferStep::Copied(bytes), TransferState::Copying) if !transfer.is_failover() => {
                 transfer.bytes = bytes;
@@ -165,17 +176,22 @@ impl Cluster {
         Ok(TransferState::Paused { at: self.time })
     }
 
-    /// Counts the users on the old node as ended. That node stops them when it is back.
     fn fail_over(&mut self, transfer: &Transfer) -> Result<TransferState, Rejected> {
         if let Some(failed) = self.untied(transfer) {
             return Ok(failed);
         }
         let users: Vec<Alloc> = self.transfer_users(transfer).cloned().collect();
+        self.fence_users(&users)?;
+        self.complete(transfer, transfer.id.stamp())
+    }
+
+    /// Counts the users on a volume's old node as ended. That node stops them when it is back.
+    pub(super) fn fence_users(&mut self, users: &[Alloc]) -> Result<(), Rejected> {
         self.stop_allocs(&users.iter().map(|user| user.id.clone()).collect::<Vec<_>>(), StopReason::Moved)?;
-        for user in &users {
+        for user in users {
             self.report_allocs(user.node, vec![self.fenced(user)], &mut ChangedState::default())?;
         }
-        self.complete(transfer, transfer.id.stamp())
+        Ok(())
     }
 
     fn complete(&mut self, transfer: &Transfer, paused_at: Timestamp) -> Result<TransferState, Rejected> {
@@ -207,6 +223,7 @@ impl Cluster {
         id: VolumeId,
         size: Option<Bytes>,
     ) -> Result<(), Rejected> {
+        self.unmirror(&id);
         let mut new = Volume {
             copied_at: Some(transfer.stamp()),
             presence: self.recordable(Presence::Present),
@@ -261,6 +278,7 @@ impl Cluster {
         let failed = TransferState::Failed { reason: reason.to_owned(), at: self.time };
         self.end_transfers(|it| (it.to == node || it.from() == Some(node)).then(|| failed.clone()));
         self.drop_standbys_on(node);
+        self.remove_from_mirrors(node);
         self.leftovers = self.leftovers.iter().filter(|leftover| leftover.node != node).cloned().collect();
     }
 
@@ -269,13 +287,12 @@ impl Cluster {
         self.end_transfers(|it| (it.kind == kind).then_some(TransferState::Cancelled { at }));
     }
 
-    fn put_transfer(&mut self, transfer: Transfer) {
+    pub(super) fn put_transfer(&mut self, transfer: Transfer) {
         let is_given_up =
             matches!(transfer.state, TransferState::Failed { .. } | TransferState::Cancelled { .. });
-        for volume in transfer
-            .volume_ids()
-            .filter(|_| is_given_up && transfer.makes_copies() && transfer.standby.is_none())
-        {
+        for volume in transfer.volume_ids().filter(|_| {
+            is_given_up && transfer.makes_copies() && transfer.standby.is_none() && !transfer.is_switch
+        }) {
             let stamp = Some(transfer.id.stamp());
             self.leave_over(Leftover { volume, node: transfer.to, stamp, kind: LeftoverKind::Copy });
         }

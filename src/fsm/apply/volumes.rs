@@ -88,7 +88,8 @@ impl Cluster {
                 Some(known) => Volume { size: known.size.and(known.size.max(mount.size())), ..known.clone() },
                 None => {
                     let disk = mount.cloud.then(|| self.new_disk(new.node)).transpose()?;
-                    Volume { disk, ..self.created(new.node, mount.size())? }
+                    let size = mount.size().or_else(|| self.size_for_mirror(&new.workload, &mount.path));
+                    Volume { disk, ..self.created(new.node, size)? }
                 }
             };
             self.volumes.insert(id, volume);
@@ -161,6 +162,7 @@ impl Cluster {
         }
         self.record_deletion(id, &known);
         self.drop_standby(id);
+        self.unmirror(id);
         let disk = known.disk.clone().map(|disk| self.in_phase(disk, DiskPhase::Leaving(known.node)));
         match self.nodes.contains_key(&known.node) || disk.is_some() {
             true => {
@@ -188,6 +190,7 @@ impl Cluster {
         };
         self.end_transfers(|transfer| (transfer.makes_copies() && transfer.has(id)).then(|| failed.clone()));
         self.end_recovery_of(id);
+        self.unmirror(id);
         if let Some(source) = &known.directory {
             self.follow_directory(&id.project, source, &known.node_name, &node_name);
         }

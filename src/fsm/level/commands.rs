@@ -1,6 +1,7 @@
 //! Finds the lowest level that understands a command.
 
 use mill_model::compose::ProjectOrigin;
+use mill_model::node::NodeFacts;
 use mill_model::{AllocStatus, Failure, Issuer, Role, Roles, SettingsChange};
 
 use super::specs::{project_level, task_level};
@@ -9,11 +10,11 @@ use super::{
     BUILDERS, CERTIFICATE_SOURCES, CHOICES, CLEAN_TASKS, COMMITS, CONTAINER_IPV6, CONTAINER_NETWORK,
     DATA_ORIGINS, DELETIONS, DEPLOY_BACKUPS, DNS_PROVIDERS, DOCKER_LIFECYCLE, DOMAINS, GRANTS, HOST_OWNERS,
     JOIN_USES, KEPT_SECRETS, LINK_TARGETS, LOCAL_MOVES, LOG_RETENTION, LOST_TASKS, MAINTENANCE, MESH_KEYS,
-    MONITORING, NODE_TIMEOUT, OLDEST, ORIGINS, OWNERSHIP, PRESENCE, PREVIEWS, PRIVILEGES, PROJECT_CHANGES,
-    PROJECT_PATTERNS, PROJECT_ROLLBACKS, PROXIES, PULLS, PUSHED_IMAGES, REBALANCE, REGISTRY_COPIES,
-    REMOTE_VOLUMES, REMOVALS, RENEWALS, RESTORED_MACHINES, REVOCATIONS, ROTATED_KEYS, ROUTES, RUN_ACTIONS,
-    RUN_STATES, SEALED_CA_KEY, SECRET_UPDATES, SHARED_VOLUMES, SHIPPING, STANDBYS, STATELESS_DRAINS,
-    TRANSFERS, TRIALS, VOLUMES, highest,
+    MIRRORS, MONITORING, NODE_TIMEOUT, OLDEST, ORIGINS, OWNERSHIP, PRESENCE, PREVIEWS, PRIVILEGES,
+    PROJECT_CHANGES, PROJECT_PATTERNS, PROJECT_ROLLBACKS, PROXIES, PULLS, PUSHED_IMAGES, REBALANCE,
+    REGISTRY_COPIES, REMOTE_VOLUMES, REMOVALS, RENEWALS, RESTORED_MACHINES, REVOCATIONS, ROTATED_KEYS,
+    ROUTES, RUN_ACTIONS, RUN_STATES, SEALED_CA_KEY, SECRET_UPDATES, SHARED_VOLUMES, SHIPPING, STANDBYS,
+    STATELESS_DRAINS, TRANSFERS, TRIALS, VOLUMES, highest,
 };
 use crate::alloc::StopReason;
 use crate::command::Command;
@@ -62,13 +63,11 @@ impl Command {
                 APPLICATIONS
             }
             Self::ChangeSettings(change) => settings_level(change),
-            Self::RegisterNode(facts) if !facts.offer.used_networks.is_empty() => CONTAINER_NETWORK,
-            Self::RegisterNode(facts) if !facts.offer.is_empty() => APPLICATIONS,
+            Self::RegisterNode(facts) => facts_level(facts),
             Self::SetIssuer { issuer, .. } => issuer_level(issuer),
             Self::AddCertificate(_) | Self::RemoveCertificate { .. } | Self::ScheduleRenewal { .. } => {
                 CERTIFICATE_SOURCES
             }
-            Self::RegisterNode(facts) if !facts.allowed.is_empty() => PRIVILEGES,
             Self::AdmitNode(new) if new.token.is_some() => JOIN_USES,
             Self::CreateToken(new) if new.uses.is_some() => JOIN_USES,
             Self::DeleteVolume(_) | Self::ForgetVolume(_) => VOLUMES,
@@ -78,9 +77,7 @@ impl Command {
             Self::ResealValues(new) if !new.certificates.is_empty() => ROUTES,
             Self::RotateKeys(_) | Self::ResealValues(_) => ROTATED_KEYS,
             Self::AdmitNode(new) if new.facts.tls_key.is_some() => ROTATED_KEYS,
-            Self::RegisterNode(facts) if facts.tls_key.is_some() => ROTATED_KEYS,
             Self::AdmitNode(new) if !new.facts.mesh_keys.is_empty() => MESH_KEYS,
-            Self::RegisterNode(facts) if !facts.mesh_keys.is_empty() => MESH_KEYS,
             Self::Bootstrap { level, .. } | Self::RaiseLevel(level) => *level,
             Self::AdmitNode(_) | Self::LabelNode { .. } | Self::DrainNode { .. } | Self::RemoveNode(_) => 3,
             Self::ReportAllocs { statuses, .. } if statuses.iter().any(ended_with_its_node) => LOST_TASKS,
@@ -88,13 +85,24 @@ impl Command {
                 reason: Some(StepReason::AllocFailed { failure: Failure::NodeDown, .. }),
                 ..
             } => LOST_TASKS,
-            Self::RegisterNode(facts) if facts.roles != Roles::default() => 3,
             Self::CreateToken(new) if new.role == Role::Join => 3,
             Self::RotateCa { sealed_key: Some(_), .. } => SEALED_CA_KEY,
             Self::Audited { command, .. } => command.level(),
             _ => OLDEST,
         }
     }
+}
+
+fn facts_level(facts: &NodeFacts) -> u32 {
+    highest([
+        (MIRRORS, facts.offer.mirrors),
+        (CONTAINER_NETWORK, !facts.offer.used_networks.is_empty()),
+        (APPLICATIONS, !facts.offer.is_empty()),
+        (PRIVILEGES, !facts.allowed.is_empty()),
+        (ROTATED_KEYS, facts.tls_key.is_some()),
+        (MESH_KEYS, !facts.mesh_keys.is_empty()),
+        (3, facts.roles != Roles::default()),
+    ])
 }
 
 fn issuer_level(issuer: &Issuer) -> u32 {
@@ -153,6 +161,7 @@ impl DataCommand {
             Self::ReportPresence(report) if report.presence == Presence::Outdated => RESTORED_MACHINES,
             Self::ReportPresence(_) => PRESENCE,
             Self::Standby(..) => STANDBYS,
+            Self::Mirror(_) => MIRRORS,
             Self::BeginTransfer(new) if new.from() == Some(new.to) => LOCAL_MOVES,
             Self::BeginTransfer(new) if !new.origins.is_empty() => DATA_ORIGINS,
             Self::BeginTransfer(new) if new.clean_task.is_some() => CLEAN_TASKS,

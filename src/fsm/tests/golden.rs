@@ -10,6 +10,7 @@ mod certificates;
 mod cloud;
 mod compose;
 mod domains;
+mod mirrors;
 mod network;
 mod notify;
 mod projects;
@@ -252,10 +253,9 @@ fn replaces_keys(author: &mut Author, moment: u64) {
 /// A volume is imported, backed up, verified and moved. A restore of it fails, and another is left paused.
 fn transfers_data(author: &mut Author) {
     let volume: VolumeId = "moved/data".parse().unwrap();
-    let (location, series) = ("/backups".to_owned(), "c-1".to_owned());
     let store = BackupStore {
-        location,
-        series,
+        location: "/backups".to_owned(),
+        series: "c-1".to_owned(),
         sealed: [4; 40].into(),
         has_old_key: false,
         state_backups: Default::default(),
@@ -289,6 +289,7 @@ fn transfers_data(author: &mut Author) {
             clean_task: "scrub".parse().ok(),
             origins: [].into(),
             standby: None,
+            is_switch: false,
             id,
             project: volume.project.clone(),
             volumes,
@@ -339,6 +340,7 @@ fn written() -> String {
         mounts: vec!["/srv".to_owned()],
         devices: vec!["example.com/card=0".to_owned()],
         used_networks: vec![],
+        mirrors: true,
     };
     let known = NodeFacts { offer, mesh_keys: vec![MeshPublicKey::new([9; 32])], ..facts(2, "two", 2000) };
     author.writes(3, Command::RegisterNode(known));
@@ -357,6 +359,7 @@ fn written() -> String {
     projects::changes_a_project(&mut author);
     backups::restores_a_directory(&mut author);
     standbys::fails_over(&mut author);
+    mirrors::fails_over(&mut author);
     domains::keeps_records(&mut author);
     network::assigns_addresses(&mut author);
     deploys_everything(&mut author);

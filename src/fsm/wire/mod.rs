@@ -18,6 +18,7 @@ pub(crate) mod hash;
 mod image;
 mod keys;
 mod maintenance;
+mod mirror;
 mod network;
 mod node;
 mod notify;

@@ -36,6 +36,7 @@ impl Wire for NodeFacts {
             mounts: self.offer.mounts.clone(),
             devices: self.offer.devices.clone(),
             used_networks: self.offer.used_networks.iter().map(ToString::to_string).collect(),
+            mirrors: self.offer.mirrors,
             tls_key: self.tls_key.map(|pin| pin.as_bytes().to_vec()).unwrap_or_default(),
         }
     }
@@ -60,6 +61,7 @@ pub(super) fn facts(message: pb::NodeFacts) -> Result<NodeFacts, Malformed> {
             mounts: message.mounts,
             devices: message.devices,
             used_networks: texts(&message.used_networks, "network")?,
+            mirrors: message.mirrors,
         },
         tls_key: match message.tls_key.as_slice() {
             [] => None,

@@ -32,17 +32,18 @@ use crate::settings::NodeConfig;
 /// Time that the daemon has for its containers. systemd gives a whole shutdown half an hour.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20 * 60);
 
-/// Stops the containers of a daemon that is about to exit, but only if its machine shuts down.
-pub(super) async fn if_system_stops(tree: &ActorTree<node::Msg>, manager: &ServiceManager) {
+/// Stops the containers of a daemon that is about to exit, but only if its machine shuts down. Returns true if it does.
+pub(super) async fn if_system_stops(tree: &ActorTree<node::Msg>, manager: &ServiceManager) -> bool {
     if !manager.is_system_stopping().await {
         info!("stopping; containers keep running");
-        return;
+        return false;
     }
     info!("the machine is shutting down; stopping its containers");
     manager.tell(&NotifyState::ExtendTimeout(SHUTDOWN_TIMEOUT));
     if let Err(error) = tree.root().ask(SHUTDOWN_TIMEOUT, node::Msg::Halt).await {
         warn!(%error, "failed to stop some containers; `mill halt` stops them");
     }
+    true
 }
 
 pub(crate) async fn run(config: &NodeConfig) -> Result<Exit, CliError> {
@@ -71,6 +72,7 @@ pub(crate) async fn run(config: &NodeConfig) -> Result<Exit, CliError> {
             exit = Exit::Failed;
         }
     }
+    volumes.stop_mirrors().await;
     volumes.unmount_all().map_err(|error| failed("a volume stays mounted").source(&error))?;
     Ok(exit)
 }

@@ -123,10 +123,11 @@ async fn run_node(config: &NodeConfig, dev: bool) -> Result<Exit, CliError> {
         ended = life => ended,
     };
     manager.tell(&NotifyState::Stopping);
-    if ended.is_ok() {
-        halt::if_system_stops(&tree, &manager).await;
-    }
+    let is_shutdown = ended.is_ok() && halt::if_system_stops(&tree, &manager).await;
     let stopped = node::stop(tree, &published, &timings).await;
+    if is_shutdown {
+        host.volumes.stop_mirrors().await;
+    }
     // A member may have containers, which lean on plane and containerd, also if it became one a moment ago. The disk isn't
     // asked again: one that fails would say that it never was.
     if !was_member && !published.cluster.borrow().is_bootstrapped() {
@@ -223,6 +224,7 @@ fn arguments(
         offer: NodeOffer {
             mounts: config.mounts.clone(),
             used_networks: used_networks(config),
+            mirrors: mill_drivers::volumes::supports_mirrors(),
             ..NodeOffer::default()
         },
         version: crate::VERSION.to_owned(),

@@ -1,6 +1,9 @@
 //! Limits of persistent volumes, their transfers and their backups.
 
+use std::ops::Range;
 use std::time::Duration;
+
+use crate::Bytes;
 
 /// Time for which replaced and deleted data is kept: a mistake may only be noticed the next morning, and the copy takes disk space.
 pub const REPLACED_KEPT_FOR: Duration = Duration::from_secs(24 * 60 * 60);
@@ -61,3 +64,16 @@ pub const PROVIDER_ANSWER_BYTES_MAX: usize = 16 << 20;
 
 /// Shortest interval between two syncs of a standby copy. Each walks the whole volume, and pauses its containers.
 pub const STANDBY_EVERY_SECONDS_MIN: u64 = 10;
+
+/// The TCP ports of mirrors, one for each volume that a cluster may have. The first is DRBD's usual one.
+pub const MIRROR_PORTS: Range<u16> = 7788..8788;
+
+/// The first size of a mirrored volume whose config has none. Two nodes reserve it, so it is small, but PostgreSQL's log alone
+/// may take 1 GB.
+pub const MIRROR_SIZE_MIN: Bytes = Bytes(2 << 30);
+
+/// Such a volume gets this multiple of its data. Each change of its size compares both copies again, so it should be rare.
+pub const MIRROR_SIZE_FACTOR: u64 = 3;
+
+/// The use from which it grows. The rest takes the writes of the seconds until the node has noticed.
+pub const MIRROR_GROWS_AT_PERCENT: u64 = 70;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use mill_api::{ApiError, Code};
+use mill_control::leader::availability::volumes_to_mirror;
 use mill_fsm::{Cluster, DeployKind};
 use mill_model::ProjectSpec;
 use mill_model::availability::FailureCause;
@@ -27,6 +28,7 @@ pub(super) fn check(
         DeployKind::Deploy | DeployKind::Up { .. } => {
             refuse_silent_drop(cluster, target)?;
             refuse_disposable_standby(target)?;
+            refuse_mirrored_standby(target)?;
         }
         DeployKind::Scale { .. } => {}
         _ => return Ok(Arc::clone(target)),
@@ -84,6 +86,21 @@ fn refuse_disposable_standby(target: &ProjectSpec) -> Result<(), ApiError> {
         format!("the volume {volume} is both disposable and copied to a standby"),
     )
     .hint("remove `disposable` to keep its data after a failure, or `standby` to start empty"))
+}
+
+fn refuse_mirrored_standby(target: &ProjectSpec) -> Result<(), ApiError> {
+    let mirrored = volumes_to_mirror(target);
+    let mut copied =
+        target.services.iter().flat_map(|service| &service.standbys).map(|policy| &policy.volume);
+    let Some(volume) = copied.find(|volume| mirrored.iter().any(|id| id.name == **volume)) else {
+        return Ok(());
+    };
+    Err(ApiError::new(
+        Code::Conflict,
+        format!("the volume {volume} would have both a mirror and a standby copy"),
+    )
+    .because("`availability: high` gives it a mirror, which loses no write")
+    .hint("remove `standby`"))
 }
 
 fn with_present_requirements(cluster: &Cluster, target: &Arc<ProjectSpec>) -> Arc<ProjectSpec> {

@@ -116,6 +116,13 @@ fn check_countable(grant: &Grant, spec: &ProjectSpec) -> Result<(), ApiError> {
         && spec.services.iter().any(|service| !service.standbys.is_empty())
     {
         "a standby copy"
+    } else if (limits_storage || !grant.node_labels.is_empty())
+        && spec
+            .services
+            .iter()
+            .any(|service| service.requires_high_availability() && service.container.is_stateful())
+    {
+        "a volume with `availability: high`, which needs a mirror"
     } else {
         return Ok(());
     };

@@ -10,6 +10,7 @@ mod databases;
 pub(crate) mod grants;
 mod image_settings;
 pub(super) mod images;
+mod mirrors;
 mod mount_access;
 mod mounts;
 pub(super) mod node_data;

@@ -229,6 +229,7 @@ async fn prepare(
         exposure::note_databases(&choices, &target, &mut notes);
     }
     volume_sizes::check(server, caller, &target, &mut notes).await?;
+    super::mirrors::check(server, caller, &target, &mut notes).await?;
     note_risks(server, &cluster, &target, &mut notes).await;
     let mut prepared = PreparedDeploy::new(target, notes, warnings, secrets);
     prepared.compare_with_deployed(server, caller, request).await?;

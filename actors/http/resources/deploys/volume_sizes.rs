@@ -24,7 +24,7 @@ use crate::resources::{replaced_data, transfers, volumes};
 use crate::server::Server;
 
 /// The room that each node which answers can still reserve.
-type Rooms = BTreeMap<NodeName, Bytes>;
+pub(super) type Rooms = BTreeMap<NodeName, Bytes>;
 
 pub(super) async fn check(
     server: &Server,
@@ -83,7 +83,11 @@ pub(super) async fn check(
 
 /// Counts deleted data as free, because a node removes it when it needs the space. Also returns the room below which each
 /// node does that.
-async fn rooms(server: &Server, cluster: &Cluster, caller: &Caller) -> Result<(Rooms, Rooms), ApiError> {
+pub(super) async fn rooms(
+    server: &Server,
+    cluster: &Cluster,
+    caller: &Caller,
+) -> Result<(Rooms, Rooms), ApiError> {
     let (top, replaced) =
         tokio::join!(top::whole(server, cluster, caller), replaced_data::all(server, caller));
     let replaced = replaced?;

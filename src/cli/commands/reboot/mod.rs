@@ -31,8 +31,9 @@ const LOGIN_INTERVAL: Duration = Duration::from_secs(7);
 
 /// Reboot nodes over SSH, one at a time
 ///
-/// Moves each node's stateless replicas to other nodes and waits for its tasks. Volumes stay in place, so their
-/// services pause during the reboot; the command lists them and asks first. It reboots the leader last, and refuses to
+/// Moves each node's stateless replicas to other nodes and waits for its tasks. Mirrored volumes switch to their second
+/// node. Other volumes stay in place, so their services pause during the reboot; the command lists them and asks first.
+/// It reboots the leader last, and refuses to
 /// reboot a node that the quorum depends on. After each node, it waits until the cluster is as healthy as before, and
 /// stops at the first problem.
 #[derive(Debug, Args)]

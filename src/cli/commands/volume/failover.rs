@@ -23,6 +23,8 @@ use crate::volumes::transfer::{follow, names};
 /// Shows how much time is lost, and asks. Volumes that are synced together fail over together. If the old node returns,
 /// it stops the old containers and sets their data aside. While the node is up and has the data, use `mill volume move`, which loses nothing.
 ///
+/// A mirror fails over automatically. It needs this command only after a second failure, which `mill status` then names.
+///
 /// `--all` fails over every volume of a project whose node is down or whose data is missing.
 #[derive(Debug, Args)]
 pub(super) struct FailoverArgs {
@@ -121,7 +123,7 @@ fn arrival(done: &Transfer) -> String {
 
 pub(super) async fn confirm(ui: &mut Ui<'_>, api: &Api, id: &VolumeId, yes: bool) -> Result<(), CliError> {
     let question = format!(
-        "If {id} has failed over, or this node was restored from a snapshot, its data here is outdated, and may replace a newer standby copy. Start its services?"
+        "If {id} has failed over, or this node was restored from a snapshot, its data here is outdated, and may replace a newer copy. Start its services?"
     );
     ui.confirm(&question, yes)?;
     let volume = api.call(CONFIRM, id, &()).await?;

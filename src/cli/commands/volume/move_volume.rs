@@ -17,7 +17,8 @@ use crate::volumes::transfer::{finish, names, request};
 /// Move a volume and its services to another node, or change its size
 ///
 /// Copies the files while the services run, stops the services, copies the last changes, and starts them on the new
-/// node. A cloud volume is reattached instead of copied. Other volumes that the services need move too. Ctrl-C leaves
+/// node. A cloud volume is reattached instead of copied, and a move to a mirror's node copies nothing.
+/// Other volumes that the services need move too. Ctrl-C leaves
 /// the move running; use `mill volume cancel` to cancel it.
 ///
 /// To give a volume a size or to shrink it, name its present node and pass `--size`.
@@ -26,7 +27,7 @@ pub(crate) struct MoveArgs {
     /// The volume, as `PROJECT/NAME`, or as `NAME` in the project's directory
     volume: VolumeArg,
 
-    /// Destination node (default: that of its standby copy, else the eligible node with the most free memory)
+    /// Destination node (default: that of its mirror or standby copy, else the eligible node with the most free memory)
     node: Option<NodeName>,
 
     /// Size of the volume after the move, such as 10G

@@ -173,7 +173,7 @@ fn offers(world: &mut World, node: u64, mounts: &[&str], devices: &[&str]) {
     let facts = world.cluster.nodes[&NodeId(node)].facts.clone();
     world
         .apply(Command::RegisterNode(NodeFacts {
-            offer: NodeOffer { mounts, devices, used_networks: vec![] },
+            offer: NodeOffer { mounts, devices, ..NodeOffer::default() },
             ..facts
         }))
         .unwrap();

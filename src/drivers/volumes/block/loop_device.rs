@@ -1,20 +1,19 @@
 //! Attaches files to loop devices (loop(4)).
 
 use std::fs::File;
-use std::io::{self, Seek as _, SeekFrom};
+use std::io;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use rustix::io::Errno;
-use rustix::ioctl::{NoArg, Opcode, Setter, ioctl};
-
-use super::SECTOR_BYTES;
+use rustix::ioctl::{Getter, NoArg, Opcode, Setter, ioctl};
 
 const CONTROL: &str = "/dev/loop-control";
 
 // From linux/loop.h.
+const LOOP_GET_STATUS64: Opcode = 0x4C05;
 const LOOP_SET_CAPACITY: Opcode = 0x4C07;
 const LOOP_CONFIGURE: Opcode = 0x4C0A;
 const LOOP_CTL_GET_FREE: libc::Ioctl = 0x4C82;
@@ -77,14 +76,34 @@ impl LoopDevice {
         File::options().read(true).write(true).open(path).map(Self)
     }
 
-    /// Returns `MAJOR:MINOR`, by which a table of device-mapper names it.
-    pub(in crate::volumes) fn number(&self) -> io::Result<String> {
-        let device = self.0.metadata()?.rdev();
-        Ok(format!("{}:{}", rustix::fs::major(device), rustix::fs::minor(device)))
+    pub(in crate::volumes) const fn file(&self) -> &File {
+        &self.0
     }
 
-    pub(in crate::volumes) fn sectors(&self) -> io::Result<u64> {
-        Ok((&self.0).seek(SeekFrom::End(0))? / SECTOR_BYTES)
+    pub(in crate::volumes) fn path(&self) -> io::Result<PathBuf> {
+        let link = std::fs::read_link(self.sysfs()?)?;
+        Ok(Path::new("/dev").join(link.file_name().unwrap_or_default()))
+    }
+
+    /// Returns true if its I/O bypasses the file's page cache. The kernel does that for a file that was opened with `O_DIRECT`, if
+    /// the disk allows it.
+    pub(in crate::volumes) fn is_direct(&self) -> io::Result<bool> {
+        Ok(std::fs::read_to_string(self.sysfs()?.join("loop/dio"))?.trim() == "1")
+    }
+
+    /// Returns true if the loop device at `path` is attached to this file, and not to one that had its name before.
+    #[expect(unsafe_code, reason = "loop devices are queried by ioctl(2)")]
+    pub(in crate::volumes) fn is_attached_to(path: &Path, file: &std::fs::Metadata) -> io::Result<bool> {
+        // udev scans a device again after each writer.
+        let opened = File::open(path)?;
+        // SAFETY: LOOP_GET_STATUS64 writes a whole `struct loop_info64` (drivers/block/loop.c), which has 232 bytes. Any bytes are valid
+        // in the array.
+        let [device, inode, ..] = unsafe { ioctl(&opened, Getter::<LOOP_GET_STATUS64, [u64; 29]>::new()) }?;
+        Ok(device == file.dev() && inode == file.ino())
+    }
+
+    fn sysfs(&self) -> io::Result<PathBuf> {
+        Ok(Path::new("/sys/dev/block").join(super::number_of(&self.0)?))
     }
 
     /// Gives the device the present length of its file.

@@ -16,6 +16,7 @@ const CONTROL: &str = "/dev/mapper/control";
 
 const DM_DEV_CREATE: Opcode = read_write::<Header>(0xfd, 3);
 const DM_DEV_REMOVE: Opcode = read_write::<Header>(0xfd, 4);
+const DM_DEV_RENAME: Opcode = read_write::<Header>(0xfd, 5);
 /// Without `DM_SUSPEND_FLAG` it resumes.
 const DM_DEV_SUSPEND: Opcode = read_write::<Header>(0xfd, 6);
 const DM_DEV_STATUS: Opcode = read_write::<Header>(0xfd, 7);
@@ -117,6 +118,14 @@ impl Mapper {
     /// As [`Self::replace_table`], at an instant at which the mounted file system is frozen and completely on the device.
     pub(in crate::volumes) fn replace_table_frozen(&self, name: &str, table: &Table) -> io::Result<()> {
         self.switch(name, table, 0)
+    }
+
+    pub(in crate::volumes) fn rename(&self, name: &str, new_name: &str) -> io::Result<()> {
+        let mut request = Request::new(name, 0)?;
+        request.header.data_start =
+            u32::try_from(offset_of!(Request, parameters)).map_err(io::Error::other)?;
+        request.parameters = field(new_name)?;
+        self.call::<DM_DEV_RENAME>(request).map(drop)
     }
 
     pub(in crate::volumes) fn table(&self, name: &str) -> io::Result<Table> {

@@ -1,15 +1,30 @@
-//! Creates loop and device-mapper devices with the kernel's ioctls.
+//! Creates loop, device-mapper and DRBD devices with the kernel's own interfaces.
 //!
 //! # Why
-//! The kernel removes each of these devices when its last user closes it. `losetup` and `dmsetup` can't create a device in that
-//! state, so a daemon that is killed between two commands would leave one behind. They would also start a process while containers
-//! are paused.
+//! The kernel removes a loop or device-mapper device when its last user closes it. `losetup` and `dmsetup` can't create a device in
+//! that state, so a daemon that is killed between two commands would leave one behind. They would also start a process while
+//! containers are paused.
 
+pub(super) mod drbd;
 mod loop_device;
 mod mapper;
+
+use std::fs::File;
+use std::io::{self, Seek as _, SeekFrom};
+use std::os::unix::fs::MetadataExt as _;
 
 pub(super) use loop_device::LoopDevice;
 pub(super) use mapper::{Mapper, OpenDevice, Table};
 
 /// Block devices count in units of this size, whatever their hardware has.
 pub(super) const SECTOR_BYTES: u64 = 512;
+
+/// Returns an open device's `MAJOR:MINOR`, by which device-mapper, sysfs and the mount table name it.
+pub(super) fn number_of(device: &File) -> io::Result<String> {
+    let number = device.metadata()?.rdev();
+    Ok(format!("{}:{}", rustix::fs::major(number), rustix::fs::minor(number)))
+}
+
+pub(super) fn sectors_of(mut device: &File) -> io::Result<u64> {
+    Ok(device.seek(SeekFrom::End(0))? / SECTOR_BYTES)
+}

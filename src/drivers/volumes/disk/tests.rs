@@ -35,7 +35,7 @@ impl Scene {
     }
 
     fn node(&self, name: &str) -> LocalVolumes {
-        LocalVolumes::new(self.dir.path().join(name), Arc::default())
+        LocalVolumes::new(self.dir.path().join(name), "/mill", Arc::default())
     }
 }
 

@@ -22,6 +22,8 @@ pub(super) struct LocalVolume {
     pub(super) timings: Arc<Timings>,
     /// Held by each change of its files.
     pub(super) turn: tokio::sync::Mutex<()>,
+    /// Held by each change of its mirror, before `turn`.
+    pub(super) mirror_turn: Arc<tokio::sync::Mutex<()>>,
     /// Held while one of its replaced copies is removed.
     pub(super) removal: tokio::sync::Mutex<()>,
     /// Cloned for each container that is being started with it.

@@ -42,6 +42,7 @@ pub(super) fn restores_a_directory(author: &mut Author) {
         state: TransferState::Copying,
         bytes: Bytes(0),
         standby: None,
+        is_switch: false,
     };
     author.writes(4, DataCommand::BeginTransfer(transfer.clone()).into());
     let complete = TransferStep::Complete { paused_at: Some(author.cluster.time), bytes: Bytes(1) };

@@ -217,6 +217,7 @@ fn import(
         state: TransferState::Copying,
         bytes: Bytes(0),
         standby: None,
+        is_switch: false,
     };
     author.writes(4, DataCommand::BeginTransfer(transfer).into());
     for step in [TransferStep::Copied(Bytes(0)), TransferStep::Pause] {

@@ -98,6 +98,7 @@ fn begin(author: &mut Author, id: &VolumeId, to: NodeId, kind: TransferKind) -> 
         state: TransferState::Copying,
         bytes: Bytes(0),
         standby: None,
+        is_switch: false,
     };
     author.writes(4, DataCommand::BeginTransfer(transfer.clone()).into());
     transfer.id

@@ -256,6 +256,7 @@ impl World {
             Operation::KeepStandby { target, .. } => self.keep_standby(&running.worker, target)?,
             Operation::Writers(operation) => self.control_writers(&running.worker, operation)?,
             Operation::Backup(operation) => self.back_up(&mut running, operation)?,
+            Operation::Mirror(_) => Progress::failed(ErrorKind::Failed, "a simulated node has no DRBD"),
             Operation::Cloud(operation) => self.ask_provider(number, operation),
         };
         self.daemon()?.volumes.running.entry(number).and_modify(|known| known.read = running.read);

@@ -1,0 +1,131 @@
+//! Announces the sizes that volumes get for their mirrors, and refuses mirrors for which the nodes lack the space.
+
+use mill_api::plan::{Warning, WarningCode};
+use mill_api::volumes::Volume;
+use mill_api::{ApiError, Code};
+use mill_control::leader::availability::volumes_to_mirror;
+use mill_fsm::Cluster;
+use mill_model::limits::{MIRROR_PORTS, MIRROR_SIZE_MIN};
+use mill_model::mirror::automatic_size;
+use mill_model::{Bytes, ProjectSpec, VolumeId};
+use mill_views::plan::Notes;
+
+use super::volume_sizes::{Rooms, rooms};
+use crate::caller::Caller;
+use crate::resources::top::human;
+use crate::resources::volumes;
+use crate::server::Server;
+
+pub(super) async fn check(
+    server: &Server,
+    caller: &Caller,
+    target: &ProjectSpec,
+    notes: &mut Notes,
+) -> Result<(), ApiError> {
+    let cluster = server.cluster();
+    let mut new: Vec<VolumeId> = vec![];
+    for id in volumes_to_mirror(target) {
+        if cluster.mirror_of(&id).is_none() && !new.contains(&id) {
+            new.push(id);
+        }
+    }
+    if new.is_empty() {
+        return Ok(());
+    }
+
+    let known = volumes::all(server, &cluster, caller).await;
+    let (mut rooms, _) = rooms(server, &cluster, caller).await?;
+    let mut total = Bytes(0);
+    for id in &new {
+        let users = target.volume_users();
+        let mut mounts =
+            users.flat_map(|user| user.container.persistent_volumes().map(move |it| (user.name, it)));
+        let Some((user, mount)) = mounts.find(|(_, mount)| mount.name == id.name) else { continue };
+        if cluster.nodes.values().any(|node| node.mesh.is_none()) {
+            notes.entry(user.clone()).or_default().push(unencrypted(id));
+        }
+        let volume = known.get(id).filter(|volume| !volume.deleted);
+        let size = match volume {
+            Some(volume) if volume.size == Bytes(0) => {
+                let size = automatic_size(volume.used.unwrap_or_default());
+                reserve(&mut rooms, volume, size)?;
+                notes.entry(user.clone()).or_default().push(first_size(volume, size));
+                size
+            }
+            Some(volume) => volume.size.max(mount.size().unwrap_or_default()),
+            None => mount.size().unwrap_or(MIRROR_SIZE_MIN),
+        };
+        total = Bytes(total.0.saturating_add(size.0));
+    }
+    check_second_node(&cluster, target, new.iter().find_map(|id| known.get(id)), total, &rooms)
+}
+
+fn unencrypted(id: &VolumeId) -> Warning {
+    Warning::new(
+        WarningCode::UnencryptedMirror,
+        format!("the cluster has no mesh, so the mirror of {id} sends its data unencrypted"),
+        format!(
+            "use a private network, and open TCP ports {} to {} only between the nodes",
+            MIRROR_PORTS.start,
+            MIRROR_PORTS.end - 1
+        ),
+    )
+}
+
+fn first_size(volume: &Volume, size: Bytes) -> Warning {
+    let id = volume.id();
+    Warning::new(
+        WarningCode::VolumeSize,
+        format!(
+            "for its mirror, {id} is copied into a volume of {size} that grows as it fills; its services then restart once"
+        ),
+        format!("to choose the size, first run `mill volume move {id} {} --size SIZE`", volume.node),
+    )
+}
+
+fn reserve(rooms: &mut Rooms, volume: &Volume, size: Bytes) -> Result<(), ApiError> {
+    let Some(room) = rooms.get_mut(&volume.node) else { return Ok(()) };
+    let id = volume.id();
+    *room = room.0.checked_sub(size.0).map(Bytes).ok_or_else(|| {
+        ApiError::new(Code::Unplaceable, format!("not enough disk space to mirror {id}"))
+            .because(format!(
+                "it needs a size, and {size} is more than the {} that {} has available",
+                human(*room),
+                volume.node
+            ))
+            .hint(format!(
+                "free some space, or choose a smaller size with `mill volume move {id} {} --size SIZE`",
+                volume.node
+            ))
+    })?;
+    Ok(())
+}
+
+/// `existing` is one of the volumes, if any has its node already. A node that doesn't answer counts as large enough.
+fn check_second_node(
+    cluster: &Cluster,
+    target: &ProjectSpec,
+    existing: Option<&Volume>,
+    total: Bytes,
+    rooms: &Rooms,
+) -> Result<(), ApiError> {
+    let others = cluster.nodes.values().map(|node| &node.facts);
+    let others = others.filter(|it| it.offer.mirrors && existing.is_none_or(|volume| volume.node != it.name));
+    let (large, small): (Vec<_>, Vec<_>) =
+        others.partition(|it| rooms.get(&it.name).is_none_or(|room| *room >= total));
+    let needed = if existing.is_some() { 1 } else { 2 };
+    // Without enough nodes that have DRBD, the verdict names that cause.
+    if large.len() >= needed || large.len() + small.len() < needed {
+        return Ok(());
+    }
+    let available: Vec<String> = small
+        .iter()
+        .filter_map(|it| Some(format!("{} has {}", it.name, human(*rooms.get(&it.name)?))))
+        .collect();
+    Err(ApiError::new(
+        Code::Unplaceable,
+        format!("not enough disk space to mirror the volumes of {}", target.name),
+    )
+    .because(format!("two nodes must each reserve {}, and {} available", human(total), available.join(", ")))
+    .hint("free some space, or give new volumes a smaller `size`"))
+}

@@ -1,0 +1,61 @@
+//! Executes operations on this node's copies of mirrored volumes.
+
+use futures::future::{BoxFuture, join_all};
+use mill_drivers::volumes::{VolumeError, Volumes};
+use mill_model::VolumeId;
+use mill_volume::{MirrorOperation, OperationResult, Reply, VolumeUse};
+use tracing::info;
+
+use super::failed;
+
+pub(super) async fn execute(volumes: &dyn Volumes, operation: MirrorOperation) -> OperationResult {
+    // A failure of one volume must not leave the others frozen.
+    let results = match &operation {
+        MirrorOperation::Inspect(copies) => {
+            let mut states = vec![];
+            for copy in copies {
+                states.push(volumes.inspect_copy(copy).await.map_err(failed)?);
+            }
+            return Ok(Reply::Copies(states));
+        }
+        MirrorOperation::Measure(ids) => return Ok(Reply::Uses(measure(volumes, ids).await)),
+        MirrorOperation::Close(copies, epoch) => {
+            run_all(copies.iter().map(|it| volumes.close_copy(it, *epoch)).collect()).await
+        }
+        MirrorOperation::Serve(copies) => {
+            let resumed = run_all(copies.iter().map(|it| volumes.resume_copy(&it.volume)).collect()).await;
+            resumed.and(run_all(copies.iter().map(|it| volumes.serve_copy(it)).collect()).await)
+        }
+        MirrorOperation::Connect(copies, connection) => {
+            run_all(copies.iter().map(|it| volumes.connect_copy(it, *connection)).collect()).await
+        }
+        MirrorOperation::Receive(copies, connection) => {
+            run_all(copies.iter().map(|it| volumes.receive_copy(it, *connection)).collect()).await
+        }
+        MirrorOperation::Release(ids) => {
+            run_all(ids.iter().map(|id| volumes.release_copy(id)).collect()).await
+        }
+        MirrorOperation::Stop(ids) => run_all(ids.iter().map(|id| volumes.stop_copy(id)).collect()).await,
+        MirrorOperation::Dissolve(id) => volumes.dissolve_copy(id).await,
+    };
+    results.map_err(failed)?;
+    info!(volumes = operation.volume_names(), step = operation.phase(), "a mirror has changed on this node");
+    Ok(Reply::Done)
+}
+
+/// Runs all changes at once, and returns the first error.
+async fn run_all(changes: Vec<BoxFuture<'_, Result<(), VolumeError>>>) -> Result<(), VolumeError> {
+    join_all(changes).await.into_iter().collect()
+}
+
+async fn measure(volumes: &dyn Volumes, ids: &[VolumeId]) -> Vec<VolumeUse> {
+    let mut uses = vec![];
+    for id in ids {
+        if let Some(status) = volumes.status(id).await
+            && let Some(used) = status.used
+        {
+            uses.push(VolumeUse { volume: id.clone(), size: status.size, used, free: status.free });
+        }
+    }
+    uses
+}

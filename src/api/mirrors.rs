@@ -1,0 +1,23 @@
+//! Defines the status of a volume's mirror.
+
+use mill_model::{Advice, NodeName};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+pub(crate) const MIRROR_STUCK: Advice = Advice::mend(
+    "the volume has no current second copy, and its services may wait until it is clear which copy has the newest data",
+    "follow the warning's remedy; Mill retries automatically, and keeps both copies",
+);
+
+/// The second copy of a volume, which gets every write before that is acknowledged.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct MirrorStatus {
+    /// `None` if no node has the copy yet.
+    pub node: Option<NodeName>,
+    /// True if the volume would fail over automatically.
+    pub in_sync: bool,
+    /// The progress of the comparison that brings the copy up to date.
+    pub copied_percent: Option<u8>,
+    /// Says why the copy makes no progress, and what to do.
+    pub problem: Option<String>,
+}

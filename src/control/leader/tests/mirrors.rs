@@ -1,0 +1,219 @@
+//! Tests the plans for mirrors, and the transfers and failovers that use them.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use mill_fsm::mirror::{Mirror, MirrorCommand, MirrorRequest, MirrorStep};
+use mill_fsm::presence::{Presence, PresenceReport};
+use mill_fsm::transfer::{LeftoverKind, TransferKind, TransferState, TransferStep};
+use mill_fsm::{DataCommand, DataRefusal, Rejected};
+use mill_model::availability::Availability;
+use mill_model::limits::MIRROR_SIZE_MIN;
+use mill_model::reboot::RebootEffect;
+use mill_model::{Bytes, ServiceSpec, TransferId, VolumeId};
+
+use super::super::availability::{Layout, Obstacle};
+use super::super::transfers::{group_of, new_transfer};
+use super::volumes::{deploy, mounting, three_nodes};
+use super::*;
+
+fn ids() -> [VolumeId; 2] {
+    ["shop/data", "shop/wal"].map(|id| id.parse().unwrap())
+}
+
+fn database(availability: Availability) -> ServiceSpec {
+    ServiceSpec { availability: Some(availability), ..mounting("a", &["data", "wal"], false) }
+}
+
+fn rest(world: &mut World) {
+    while world.decide() | world.work() {}
+}
+
+fn mirror(world: &World) -> &Mirror {
+    world.cluster.mirror_of(&ids()[0]).unwrap()
+}
+
+fn roles(world: &World) -> (u64, Option<u64>) {
+    let pair = mirror(world).pair;
+    (pair.primary.0, pair.secondary.map(|node| node.0))
+}
+
+fn request(world: &World, node: u64, step: MirrorStep) -> Command {
+    let Mirror { id, pair, .. } = mirror(world);
+    let sizes = ids().map(|id| (id.name, MIRROR_SIZE_MIN)).into();
+    MirrorCommand::Advance(MirrorRequest {
+        id: *id,
+        node: NodeId(node),
+        epoch: pair.epoch,
+        phase: pair.phase,
+        step,
+        sizes,
+    })
+    .into()
+}
+
+fn step(world: &mut World, node: u64, step: MirrorStep) {
+    world.apply(request(world, node, step)).unwrap();
+    rest(world);
+}
+
+fn sync(world: &mut World) {
+    let (primary, _) = roles(world);
+    step(world, primary, MirrorStep::ContinueAlone);
+    step(world, roles(world).1.unwrap(), MirrorStep::Ready);
+    step(world, primary, MirrorStep::Start);
+    step(world, primary, MirrorStep::InSync);
+}
+
+/// The database runs on the first node, and has a mirror on the second.
+fn in_sync() -> World {
+    let mut world = three_nodes();
+    for mut node in world.cluster.nodes.values().cloned().collect::<Vec<_>>() {
+        node.facts.offer.mirrors = true;
+        world.apply(Command::RegisterNode(node.facts)).unwrap();
+    }
+    deploy(&mut world, vec![database(Availability::High)]);
+    for volume in ids() {
+        let stamp = world.cluster.volumes[&volume].stamp();
+        let report =
+            PresenceReport { volume, node: NodeId(1), stamp, presence: Presence::Present, fingerprint: None };
+        world.apply(DataCommand::ReportPresence(report).into()).unwrap();
+    }
+    rest(&mut world);
+    sync(&mut world);
+    assert_eq!(roles(&world), (1, Some(2)));
+    world
+}
+
+fn begin(world: &mut World, to: u64, kind: TransferKind) -> Result<TransferId, Rejected> {
+    let [id, _] = ids();
+    let group = (id.project.clone(), group_of(&world.cluster, &id));
+    let transfer = new_transfer(world.cluster.next_transfer(world.cluster.time), group, NodeId(to), kind);
+    world.apply(DataCommand::BeginTransfer(transfer.clone()).into()).map(|_| transfer.id)
+}
+
+fn leftovers(world: &World) -> Vec<(u64, LeftoverKind)> {
+    world.cluster.leftovers.iter().map(|it| (it.node.0, it.kind)).collect()
+}
+
+fn obstacles(world: &World) -> Vec<Obstacle> {
+    let voters: BTreeSet<NodeId> = world.cluster.nodes.keys().copied().collect();
+    Layout::new(&world.cluster, &world.down).losses(&voters).into_iter().map(|loss| loss.obstacle).collect()
+}
+
+#[test]
+fn promotion_moves_the_service_and_refuses_the_old_primary() {
+    let mut world = in_sync();
+    assert_eq!(obstacles(&world), []);
+    let late = request(&world, 1, MirrorStep::ContinueAlone);
+    world.down.insert(NodeId(1));
+    step(&mut world, 2, MirrorStep::Promote);
+    assert_eq!(world.spread("shop/a"), [(2, 1)].into());
+    assert_eq!(world.apply(late).map(drop), Err(DataRefusal::Overtaken.into()));
+    assert_eq!((roles(&world), leftovers(&world)), ((2, Some(1)), vec![]));
+}
+
+#[test]
+fn secondary_that_stays_down_is_replaced_but_only_by_the_primary() {
+    let mut world = in_sync();
+    world.down.insert(NodeId(2));
+    step(&mut world, 1, MirrorStep::ContinueAlone);
+    assert!(obstacles(&world).contains(&Obstacle::Mirror(ids()[0].name.clone())));
+    assert_eq!(mirror(&world).plan.secondary, Some(NodeId(2)));
+
+    world.pass(Duration::from_secs(200));
+    rest(&mut world);
+    assert_eq!((mirror(&world).plan.secondary, roles(&world)), (Some(NodeId(3)), (1, Some(2))));
+    sync(&mut world);
+    assert_eq!((roles(&world), leftovers(&world)), ((1, Some(3)), vec![(2, LeftoverKind::Copy); 2]));
+}
+
+#[test]
+fn mirror_outlives_its_project_but_not_the_requirement() {
+    let mut world = in_sync();
+    world.begin(&project("shop", vec![], vec![]), DeployKind::Undeploy);
+    rest(&mut world);
+    assert!(!world.cluster.mirror_needs_change(mirror(&world)));
+
+    deploy(&mut world, vec![database(Availability::Normal)]);
+    rest(&mut world);
+    step(&mut world, 1, MirrorStep::ContinueAlone);
+    assert!(world.cluster.mirrors.is_empty());
+    assert_eq!(leftovers(&world), [(2, LeftoverKind::Copy); 2]);
+}
+
+#[test]
+fn drain_for_a_reboot_switches_to_the_secondary() {
+    let mut world = in_sync();
+    let impacts = super::super::reboots::forecast(&world.cluster, &world.down, NodeId(1));
+    assert_eq!(impacts[0].effect, RebootEffect::Restarts);
+
+    world.apply(Command::DrainStateless(NodeId(1))).unwrap();
+    rest(&mut world);
+    let switch = world.cluster.switch_of(mirror(&world)).unwrap().id;
+    assert!(matches!(world.cluster.transfers[&switch].state, TransferState::Paused { .. }));
+    assert_eq!(world.spread("shop/a"), [].into());
+
+    step(&mut world, 2, MirrorStep::Promote);
+    assert!(matches!(world.cluster.transfers[&switch].state, TransferState::Done { .. }));
+    assert_eq!((world.spread("shop/a"), roles(&world)), ([(2, 1)].into(), (2, Some(1))));
+    assert!(!world.cluster.mirror_needs_change(mirror(&world)));
+}
+
+#[test]
+fn switch_lets_the_service_run_again_while_the_mirror_catches_up() {
+    let mut world = in_sync();
+    let switch = begin(&mut world, 2, TransferKind::Move { from: NodeId(1), is_for_drain: false }).unwrap();
+    rest(&mut world);
+    step(&mut world, 1, MirrorStep::ContinueAlone);
+    assert_eq!(world.spread("shop/a"), [(1, 1)].into());
+
+    world.apply(DataCommand::AdvanceTransfer(switch, TransferStep::Cancel).into()).unwrap();
+    assert_eq!(leftovers(&world), []);
+}
+
+#[test]
+fn restore_takes_the_volumes_out_of_their_mirror() {
+    let mut world = in_sync();
+    let restore = begin(&mut world, 1, TransferKind::Restore { backup: "ab".to_owned() }).unwrap();
+    world.apply(DataCommand::AdvanceTransfer(restore, TransferStep::Copied(Bytes(1))).into()).unwrap();
+    rest(&mut world);
+    assert!(world.cluster.mirrors.is_empty());
+
+    for leftover in world.cluster.leftovers.clone() {
+        world.apply(DataCommand::ForgetLeftover(leftover).into()).unwrap();
+    }
+    rest(&mut world);
+    assert_eq!(mirror(&world).plan.volumes.len(), 2);
+}
+
+#[test]
+fn old_copy_is_used_only_on_request_and_no_restore_replaces_it() {
+    let mut world = in_sync();
+    step(&mut world, 1, MirrorStep::ContinueAlone);
+    assert!(world.apply(request(&world, 2, MirrorStep::Promote)).is_err());
+
+    let mut removed = in_sync();
+    step(&mut removed, 1, MirrorStep::ContinueAlone);
+    removed.apply(Command::RemoveNode(NodeId(1))).unwrap();
+    let restore = TransferKind::Restore { backup: "ab".to_owned() };
+    assert_eq!(begin(&mut removed, 3, restore), Err(DataRefusal::OnlyMirror(ids()[0].clone()).into()));
+
+    world.down.insert(NodeId(1));
+    begin(&mut world, 2, TransferKind::Failover { from: NodeId(1) }).unwrap();
+    rest(&mut world);
+    assert_eq!(world.spread("shop/a"), [(2, 1)].into());
+    assert_eq!(leftovers(&world), [(1, LeftoverKind::Diverged); 2]);
+}
+
+#[test]
+fn copy_that_is_being_overwritten_is_never_used() {
+    let mut world = in_sync();
+    step(&mut world, 1, MirrorStep::ContinueAlone);
+    step(&mut world, 2, MirrorStep::Ready);
+    step(&mut world, 1, MirrorStep::Start);
+    assert!(begin(&mut world, 2, TransferKind::Failover { from: NodeId(1) }).is_err());
+
+    world.apply(Command::RemoveNode(NodeId(1))).unwrap();
+    assert!(world.cluster.mirrors.is_empty());
+}

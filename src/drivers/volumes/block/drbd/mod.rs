@@ -1,0 +1,325 @@
+//! Controls the kernel's DRBD 8.4 by its generic netlink family (linux/drbd_genl.h). Each resource has one device.
+//!
+//! # Why
+//! `drbdsetup` would be one more package on each node, and would show a connection's secret in its arguments. A child process can also
+//! outlive a killed daemon, and change a device after the next daemon has looked at it.
+
+pub(in crate::volumes) mod metadata;
+mod status;
+
+use std::ffi::CString;
+use std::io;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use rustix::io::Errno;
+use rustix::net::netlink::GENERIC;
+
+pub(in crate::volumes) use status::Resource;
+
+use crate::netlink::{ACKNOWLEDGED, DUMP, Request, attribute, generic};
+
+/// The names of Mill's resources begin with it.
+pub(in crate::volumes) const PREFIX: &str = "mill-";
+
+/// DRBD 9 has version 2, with other messages and other rules.
+const API_VERSION: u32 = 1;
+
+/// The kernel runs this program for events such as a lost peer. An answer without meaning leaves the I/O frozen
+/// (`conn_try_outdate_peer` in drivers/block/drbd/drbd_nl.c), which is all that Mill needs.
+const HELPER: &str = "/bin/true";
+const HELPER_PARAMETER: &str = "/sys/module/drbd/parameters/usermode_helper";
+
+const GET_STATUS: u8 = 2;
+const NEW_MINOR: u8 = 5;
+const NEW_RESOURCE: u8 = 7;
+const CONNECT: u8 = 10;
+const DISCONNECT: u8 = 11;
+const ATTACH: u8 = 12;
+const PRIMARY: u8 = 14;
+const SECONDARY: u8 = 15;
+const DETACH: u8 = 18;
+const RESUME_IO: u8 = 24;
+const DOWN: u8 = 27;
+
+/// Groups of attributes.
+const REPLY: u16 = 1;
+const CONTEXT: u16 = 2;
+const DISK: u16 = 3;
+const NET: u16 = 5;
+const ROLE: u16 = 6;
+const STATE: u16 = 8;
+const DISCONNECT_OPTIONS: u16 = 12;
+const DETACH_OPTIONS: u16 = 13;
+
+/// The only attribute of [`REPLY`], and that of the groups of options.
+const TEXT: u16 = 1;
+const FORCE: u16 = 1;
+
+/// Attributes of [`CONTEXT`].
+const VOLUME: u16 = 1;
+const RESOURCE_NAME: u16 = 2;
+const OWN_ADDRESS: u16 = 3;
+const PEER_ADDRESS: u16 = 4;
+
+/// Attributes of [`DISK`].
+const BACKING_DEVICE: u16 = 1;
+const METADATA_DEVICE: u16 = 2;
+const METADATA_INDEX: u16 = 3;
+const ACTIVITY_LOG: u16 = 23;
+
+/// `DRBD_MD_INDEX_FLEX_EXT`: the metadata has a device of its own, so the image stays plain ext4.
+const EXTERNAL: i32 = -2;
+
+const DISK_SETTINGS: [(u16, u32); 5] = [
+    // on-io-error detach
+    (6, 2),
+    // fencing resource-and-stonith: a primary that loses a complete peer freezes its I/O.
+    (7, 2),
+    // c-fill-target, in sectors: 2 MiB of a copy are on their way.
+    (13, 4096),
+    // c-max-rate, in KiB/s
+    (14, 400 << 10),
+    // c-min-rate, in KiB/s: the rate while the volume is busy. The default would take days.
+    (15, 40 << 10),
+];
+
+/// Attributes of [`NET`].
+const SECRET: u16 = 1;
+const SECRET_ALGORITHM: u16 = 2;
+const CHECKSUM_ALGORITHM: u16 = 5;
+
+/// A silent peer counts as lost after at most 6 s, and one whose disk hangs after 9 s.
+const NET_SETTINGS: [(u16, u32); 6] = [
+    // protocol C: a write is complete when both disks have it.
+    (6, 3),
+    // connect-int, in seconds
+    (7, 4),
+    // timeout, in tenths of a second
+    (8, 30),
+    // ping-int, in seconds
+    (9, 4),
+    // ping-timeout, in tenths of a second
+    (10, 20),
+    // ko-count: timeouts in a row for one request
+    (13, 3),
+];
+
+/// Replies other than this and the positive results of state changes are errors (linux/drbd.h).
+const NO_ERROR: i32 = 101;
+const STATE_CHANGED: std::ops::RangeInclusive<i32> = 1..=4;
+
+/// In place of a minor number.
+const NO_DEVICE: u32 = u32::MAX;
+
+#[derive(Debug, Clone, Copy)]
+pub(in crate::volumes) struct Drbd {
+    family: u16,
+}
+
+impl Drbd {
+    /// Returns `None` if the module isn't loaded.
+    pub(in crate::volumes) fn find() -> io::Result<Option<Self>> {
+        if !Path::new(HELPER_PARAMETER).exists() {
+            return Ok(None);
+        }
+        match generic::family(c"drbd") {
+            Ok(family) if family.version == API_VERSION => Ok(Some(Self { family: family.id })),
+            Ok(_) => Err(io::Error::other("the node has DRBD 9, and Mill needs the kernel's own DRBD 8.4")),
+            Err(Errno::NOENT) => Err(io::Error::other("DRBD isn't available in a network namespace")),
+            Err(errno) => Err(errno.into()),
+        }
+    }
+
+    /// Returns true if [`Self::load`] would find the module. It loads nothing.
+    pub(in crate::volumes) fn is_available() -> bool {
+        Self::find().is_ok_and(|found| found.is_some() || modprobe(&["--dry-run"]).is_ok())
+    }
+
+    /// Loads the module, and sets its helper.
+    pub(in crate::volumes) fn load() -> io::Result<Self> {
+        if Self::find()?.is_none() {
+            modprobe(&[])?;
+        }
+        let drbd = Self::find()?.ok_or(io::ErrorKind::NotFound)?;
+        if std::fs::read_to_string(HELPER_PARAMETER)?.trim() != HELPER {
+            if let Some(other) = drbd.resources()?.iter().find(|it| !it.name.starts_with(PREFIX)) {
+                return Err(io::Error::other(format!(
+                    "another program uses DRBD, for the resource {}",
+                    other.name
+                )));
+            }
+            std::fs::write(HELPER_PARAMETER, HELPER)?;
+        }
+        Ok(drbd)
+    }
+
+    pub(in crate::volumes) fn resource(self, name: &str) -> io::Result<Option<Resource>> {
+        Ok(self.resources()?.into_iter().find(|resource| resource.name == name))
+    }
+
+    /// Creates a resource whose device is secondary and unconnected. The kernel keeps both backing devices open.
+    pub(in crate::volumes) fn create(
+        self,
+        name: &str,
+        minor: u32,
+        data: &Path,
+        metadata: &Path,
+    ) -> io::Result<()> {
+        let name = CString::new(name)?;
+        let named = |context: Request| context.with(RESOURCE_NAME, name.as_bytes_with_nul());
+        send("create", self.request(NEW_RESOURCE, NO_DEVICE).nest(CONTEXT, named))?;
+        let first_volume = |context: Request| named(context).with(VOLUME, &0_u32.to_ne_bytes());
+        send("create", self.request(NEW_MINOR, minor).nest(CONTEXT, first_volume))?;
+
+        let data = CString::new(data.as_os_str().as_encoded_bytes())?;
+        let metadata = CString::new(metadata.as_os_str().as_encoded_bytes())?;
+        let disk = |disk: Request| {
+            with_numbers(disk, &DISK_SETTINGS)
+                .with(BACKING_DEVICE, data.as_bytes_with_nul())
+                .with(METADATA_DEVICE, metadata.as_bytes_with_nul())
+                .with(METADATA_INDEX, &EXTERNAL.to_ne_bytes())
+                // The log shortens the copy after a crash, but Mill compares all blocks then.
+                .with(ACTIVITY_LOG, &[0])
+        };
+        send("attach", self.request(ATTACH, minor).nest(DISK, disk))
+    }
+
+    /// Makes the device wait for its peer. A copy then sends only the blocks whose checksums differ.
+    pub(in crate::volumes) fn connect(
+        self,
+        resource: &Resource,
+        own: SocketAddr,
+        peer: SocketAddr,
+        secret: &str,
+    ) -> io::Result<()> {
+        let name = CString::new(resource.name.as_str())?;
+        let secret = CString::new(secret)?;
+        let context = |context: Request| {
+            context
+                .with(RESOURCE_NAME, name.as_bytes_with_nul())
+                .with(OWN_ADDRESS, &socket_address(own))
+                .with(PEER_ADDRESS, &socket_address(peer))
+        };
+        let net = |net: Request| {
+            with_numbers(net, &NET_SETTINGS)
+                .with(SECRET, secret.as_bytes_with_nul())
+                .with(SECRET_ALGORITHM, b"sha256\0")
+                .with(CHECKSUM_ALGORITHM, b"sha256\0")
+        };
+        send("connect", self.request(CONNECT, NO_DEVICE).nest(CONTEXT, context).nest(NET, net))
+    }
+
+    /// Closes the connection without asking the peer. Returns when the writes that the device has received are complete.
+    pub(in crate::volumes) fn disconnect(self, resource: &Resource) -> io::Result<()> {
+        let Some((own, peer)) = &resource.addresses else { return Ok(()) };
+        let context = |context: Request| context.with(OWN_ADDRESS, own).with(PEER_ADDRESS, peer);
+        let request = self.request(DISCONNECT, NO_DEVICE).nest(CONTEXT, context);
+        let sent = send("disconnect", request.nest(DISCONNECT_OPTIONS, forced));
+        // The kernel may have closed it meanwhile.
+        if sent.is_err() && self.resource(&resource.name)?.is_none_or(|now| now.addresses.is_none()) {
+            return Ok(());
+        }
+        sent
+    }
+
+    /// Makes an unconnected device primary, whatever DRBD knows of its data.
+    pub(in crate::volumes) fn promote(self, minor: u32) -> io::Result<()> {
+        send("promote", self.request(PRIMARY, minor).nest(ROLE, forced))
+    }
+
+    /// Fails while the device is open.
+    pub(in crate::volumes) fn demote(self, minor: u32) -> io::Result<()> {
+        send("demote", self.request(SECONDARY, minor).nest(ROLE, |options| options.with(FORCE, &[0])))
+    }
+
+    /// Ends a freeze. The waiting writes that the own disk has taken are reported as done.
+    pub(in crate::volumes) fn resume(self, minor: u32) -> io::Result<()> {
+        send("resume", self.request(RESUME_IO, minor))
+    }
+
+    /// Drops the own disk, as after an I/O error.
+    pub(in crate::volumes) fn fail_disk(self, minor: u32) -> io::Result<()> {
+        send("detach", self.request(DETACH, minor).nest(DETACH_OPTIONS, forced))
+    }
+
+    /// Removes a resource. Fails while its device is open.
+    pub(in crate::volumes) fn remove(self, resource: &Resource) -> io::Result<()> {
+        let name = CString::new(resource.name.as_str())?;
+        let named = |context: Request| context.with(RESOURCE_NAME, name.as_bytes_with_nul());
+        send("remove", self.request(DOWN, NO_DEVICE).nest(CONTEXT, named))
+    }
+
+    fn resources(self) -> io::Result<Vec<Resource>> {
+        let answers = Request::new(self.family, DUMP, &header(GET_STATUS, NO_DEVICE)).ask(Some(GENERIC))?;
+        let read = |answer: &Vec<u8>| Resource::read(answer).ok_or_else(|| Errno::BADMSG.into());
+        answers.iter().map(read).collect()
+    }
+
+    fn request(self, command: u8, minor: u32) -> Request {
+        Request::new(self.family, ACKNOWLEDGED, &header(command, minor))
+    }
+}
+
+pub(in crate::volumes) fn device_path(minor: u32) -> PathBuf {
+    format!("/dev/drbd{minor}").into()
+}
+
+/// `struct genlmsghdr`, followed by `struct drbd_genlmsghdr`.
+fn header(command: u8, minor: u32) -> Vec<u8> {
+    [[command, 1, 0, 0], minor.to_ne_bytes(), [0; 4]].concat()
+}
+
+/// Splits an answer into its minor number, its result and its attributes.
+fn split_answer(answer: &[u8]) -> Option<(u32, i32, &[u8])> {
+    let (minor, rest) = answer.get(4..)?.split_first_chunk()?;
+    let (code, attributes) = rest.split_first_chunk()?;
+    Some((u32::from_ne_bytes(*minor), i32::from_ne_bytes(*code), attributes))
+}
+
+fn send(action: &str, request: Request) -> io::Result<()> {
+    let answers = request.ask(Some(GENERIC))?;
+    let (_, code, attributes) =
+        answers.first().and_then(|answer| split_answer(answer)).ok_or(Errno::BADMSG)?;
+    if code == NO_ERROR || STATE_CHANGED.contains(&code) {
+        return Ok(());
+    }
+    let detail = attribute(attributes, REPLY).and_then(|reply| attribute(reply, TEXT)).map(status::text);
+    let detail = detail.unwrap_or_else(|| "`dmesg` has the cause".to_owned());
+    Err(io::Error::other(format!("DRBD refuses to {action} it, with code {code}: {detail}")))
+}
+
+fn forced(options: Request) -> Request {
+    options.with(FORCE, &[1])
+}
+
+fn with_numbers(request: Request, numbers: &[(u16, u32)]) -> Request {
+    numbers.iter().fold(request, |request, (kind, value)| request.with(*kind, &value.to_ne_bytes()))
+}
+
+/// `struct sockaddr_in` or `struct sockaddr_in6`.
+fn socket_address(address: SocketAddr) -> Vec<u8> {
+    use rustix::net::AddressFamily;
+
+    let port = address.port().to_be_bytes();
+    match address {
+        SocketAddr::V4(address) => {
+            [&AddressFamily::INET.as_raw().to_ne_bytes()[..], &port, &address.ip().octets(), &[0; 8]].concat()
+        }
+        SocketAddr::V6(address) => {
+            let family = AddressFamily::INET6.as_raw().to_ne_bytes();
+            [&family[..], &port, &[0; 4], &address.ip().octets(), &[0; 4]].concat()
+        }
+    }
+}
+
+/// Runs the program with which the kernel loads modules.
+fn modprobe(options: &[&str]) -> io::Result<()> {
+    let program = std::fs::read_to_string("/proc/sys/kernel/modprobe")?;
+    let output = Command::new(program.trim()).args(options).arg("drbd").stdin(Stdio::null()).output()?;
+    if output.status.success() {
+        return Ok(());
+    }
+    Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned()))
+}

@@ -1,0 +1,287 @@
+//! Changes the DRBD device of one image. All methods block.
+
+use std::fs::File;
+use std::io;
+use std::net::SocketAddr;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use mill_model::Bytes;
+use mill_model::mirror::{CopyFiles, CopyState, DiskState, Link, MirrorConnection, MirrorCopy, MirrorEpoch};
+use rustix::io::Errno;
+use rustix::mount::UnmountFlags;
+use sha2::{Digest as _, Sha256};
+use tracing::warn;
+
+use super::super::block::LoopDevice;
+use super::super::block::drbd::{self, Drbd, Resource, metadata};
+use super::super::image::Image;
+use super::super::mapped_image::{self, MappedImage};
+use super::super::stamp;
+use super::{Mark, users};
+
+/// udev and device-mapper close a device some milliseconds after Mill has let go of it.
+const BUSY_ATTEMPTS: usize = 40;
+const BUSY_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The DRBD device of the image at a volume's directory, whether or not it exists.
+#[derive(Debug)]
+pub(in crate::volumes) struct MirrorDevice {
+    point: PathBuf,
+    image: PathBuf,
+    name: String,
+}
+
+impl MirrorDevice {
+    pub(in crate::volumes) fn at(point: &Path) -> Self {
+        // The names of a project and a volume together may be too long for DRBD.
+        let mut digest = Sha256::new();
+        for name in point.iter().rev().take(2) {
+            digest.update(name.as_encoded_bytes());
+            digest.update("/");
+        }
+        let name = format!("{}{:.24x}", drbd::PREFIX, digest.finalize());
+        Self { point: point.to_owned(), image: Image::at(point).file, name }
+    }
+
+    pub(in crate::volumes) fn resource(&self) -> io::Result<Option<Resource>> {
+        Ok(self.find()?.map(|(_, resource)| resource))
+    }
+
+    pub(in crate::volumes) fn inspect(&self, copy: &MirrorCopy) -> io::Result<CopyState> {
+        let mut resource = self.resource()?;
+        if let Some(resource) = &mut resource
+            && resource.minor.is_some_and(|minor| self.has_other_image(minor).unwrap_or(false))
+        {
+            resource.state.disk = DiskState::Failed;
+        }
+        let files = self.read_files(copy, resource.as_ref());
+        Ok(CopyState {
+            files: files.ok(),
+            device: resource.as_ref().map(|resource| resource.state),
+            remaining: resource.map(|resource| resource.out_of_sync).unwrap_or_default(),
+        })
+    }
+
+    /// Ends the connection. A secondary's image is then written to disk, or else counts as failed.
+    pub(in crate::volumes) fn close(&self) -> io::Result<()> {
+        let Some((drbd, resource)) = self.find()? else { return Ok(()) };
+        drbd.disconnect(&resource)?;
+        if let Some(minor) = resource.minor.filter(|_| !resource.state.is_primary)
+            && let Err(error) = File::open(&self.image).and_then(|image| image.sync_all())
+        {
+            warn!(image = %self.image.display(), %error, "a mirror's copy can't be written to disk");
+            drbd.fail_disk(minor)?;
+        }
+        Ok(())
+    }
+
+    /// Lets a primary's waiting writes continue.
+    pub(in crate::volumes) fn resume(&self) -> io::Result<()> {
+        match self.find()? {
+            Some((drbd, Resource { minor: Some(minor), state, .. })) if state.is_primary => {
+                drbd.resume(minor)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Makes the device primary, with the whole image. A mounted volume moves onto it.
+    pub(in crate::volumes) fn serve(&self, copy: &MirrorCopy) -> io::Result<()> {
+        let drbd = Drbd::load()?;
+        if drbd.resource(&self.name)?.is_some_and(|it| it.size < self.usable_size().unwrap_or_default()) {
+            self.bypass()?;
+        }
+        if drbd.resource(&self.name)?.is_none() {
+            self.create(drbd, copy)?;
+        }
+
+        let minor = drbd.resource(&self.name)?.and_then(|it| it.minor).ok_or(io::ErrorKind::NotFound)?;
+        drbd.promote(minor)?;
+        let device = File::open(drbd::device_path(minor))?;
+        match MappedImage::find(&self.image)? {
+            Some(mapped) if !mapped.is_on(&device)? => {
+                // A primary device that the writes bypass must not stay, or it would be connected.
+                mapped.move_to(&device).inspect_err(|_| {
+                    drop(device);
+                    let _ = self.remove();
+                })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Gives a secondary a device that may be overwritten. It keeps the present one if that has only lost its connection, because the
+    /// primary then knows which blocks differ.
+    pub(in crate::volumes) fn prepare_to_receive(
+        &self,
+        copy: &MirrorCopy,
+        has_grown: bool,
+    ) -> io::Result<()> {
+        let drbd = Drbd::load()?;
+        let is_intact = |it: Resource| {
+            it.state.link != Link::Closed && it.is_ahead == Some(false) && it.state.disk != DiskState::Failed
+        };
+        if !has_grown && drbd.resource(&self.name)?.is_some_and(is_intact) {
+            return Ok(());
+        }
+        self.remove()?;
+        self.create(drbd, copy)
+    }
+
+    /// Marks the epoch first, so that no crash lets it connect twice.
+    pub(in crate::volumes) fn connect(
+        &self,
+        copy: &MirrorCopy,
+        connection: MirrorConnection,
+    ) -> io::Result<()> {
+        let (drbd, resource) = self.find()?.ok_or(io::ErrorKind::NotFound)?;
+        drbd.disconnect(&resource)?;
+        Mark::of(copy, connection.epoch).write(&self.point)?;
+        let own = SocketAddr::new(connection.own_address, copy.port);
+        let peer = SocketAddr::new(connection.peer_address, copy.port);
+        drbd.connect(&resource, own, peer, &secret(copy, connection))
+    }
+
+    /// Writes the cached changes through the device, unmounts the volume, and makes the device secondary.
+    pub(in crate::volumes) fn release(&self) -> io::Result<()> {
+        let Some((drbd, Resource { minor: Some(minor), .. })) = self.find()? else { return Ok(()) };
+        if self.mapped()?.is_some() && self.point.exists() {
+            rustix::fs::syncfs(File::open(&self.point)?)?;
+        }
+        self.unmount()?;
+        retry_while_busy(|| drbd.demote(minor))
+    }
+
+    /// Kills the volume's containers, and ends their I/O. No write that begins later can succeed.
+    pub(in crate::volumes) fn fail(&self, cgroup_parent: &str) -> io::Result<()> {
+        let Some((drbd, resource)) = self.find()? else { return Ok(()) };
+        drbd.disconnect(&resource)?;
+        let Some(minor) = resource.minor.filter(|_| resource.state.is_primary) else { return Ok(()) };
+        if let Some(mapped) = self.mapped()? {
+            users::kill(cgroup_parent, &mapped.number()?)?;
+        }
+        drbd.fail_disk(minor)?;
+        drbd.resume(minor)
+    }
+
+    /// Unmounts the volume without writing anything more, and removes the devices.
+    pub(in crate::volumes) fn stop(&self) -> io::Result<()> {
+        if self.resource()?.is_some() {
+            self.unmount()?;
+        }
+        self.remove()
+    }
+
+    /// Moves a mounted volume onto a plain loop device, and removes the DRBD device. That must not be frozen.
+    pub(in crate::volumes) fn bypass(&self) -> io::Result<()> {
+        if self.resource()?.is_some()
+            && let Some(mapped) = self.mapped()?
+        {
+            mapped.move_to(mapped_image::attach(&self.image)?.file())?;
+        }
+        self.remove()
+    }
+
+    pub(super) fn metadata_path(&self) -> PathBuf {
+        self.point.with_extension("drbd")
+    }
+
+    fn find(&self) -> io::Result<Option<(Drbd, Resource)>> {
+        let Some(drbd) = Drbd::find()? else { return Ok(None) };
+        Ok(drbd.resource(&self.name)?.map(|resource| (drbd, resource)))
+    }
+
+    fn read_files(&self, copy: &MirrorCopy, resource: Option<&Resource>) -> io::Result<CopyFiles> {
+        let mark = Mark::read_own(&self.point, copy)?;
+        let has_data =
+            stamp::matches(&self.point, copy.stamp).map_err(io::Error::other)? && self.image.try_exists()?;
+        Ok(CopyFiles {
+            size: if has_data { Some(Bytes(self.image.metadata()?.len())) } else { None },
+            epoch: mark.map_or_else(MirrorEpoch::default, |mark| mark.epoch),
+            is_ahead: match resource.and_then(|resource| resource.is_ahead) {
+                Some(is_ahead) => is_ahead,
+                None => metadata::is_ahead(&self.metadata_path())?,
+            },
+        })
+    }
+
+    /// Returns true if the device is left from an earlier image, as after the data directory was wiped without a reboot.
+    fn has_other_image(&self, minor: u32) -> io::Result<bool> {
+        let image = self.image.metadata()?;
+        for backing in std::fs::read_dir(format!("/sys/block/drbd{minor}/slaves"))? {
+            if LoopDevice::is_attached_to(&Path::new("/dev").join(backing?.file_name()), &image)? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// The image's length, without a last part that no device could have.
+    fn usable_size(&self) -> io::Result<Bytes> {
+        Ok(Bytes(self.image.metadata()?.len() / 4096 * 4096))
+    }
+
+    fn create(&self, drbd: Drbd, copy: &MirrorCopy) -> io::Result<()> {
+        // Through the page cache, a secondary would acknowledge a write that its disk later fails, and DRBD wouldn't notice.
+        let no_direct_io = || io::Error::other("the node's file system doesn't support direct I/O");
+        let image = File::options().read(true).write(true).custom_flags(libc::O_DIRECT).open(&self.image);
+        let image =
+            image.map_err(|it| if it.kind() == io::ErrorKind::InvalidInput { no_direct_io() } else { it })?;
+        let data = LoopDevice::attach(&image, &self.image)?;
+        if !data.is_direct()? {
+            return Err(no_direct_io());
+        }
+
+        let path = self.metadata_path();
+        let metadata = LoopDevice::attach(&metadata::create(&path, Bytes(image.metadata()?.len()))?, &path)?;
+        // No other mirror of the cluster has this number.
+        let minor = copy.port.into();
+        drbd.create(&self.name, minor, &data.path()?, &metadata.path()?).inspect_err(|_| drop(self.remove()))
+    }
+
+    fn remove(&self) -> io::Result<()> {
+        let Some((drbd, resource)) = self.find()? else { return Ok(()) };
+        drbd.disconnect(&resource)?;
+        retry_while_busy(|| drbd.remove(&resource))
+    }
+
+    /// Finds the device above this one, even if the image can't be read or was deleted.
+    fn mapped(&self) -> io::Result<Option<MappedImage>> {
+        let Some(minor) = self.resource()?.and_then(|resource| resource.minor) else { return Ok(None) };
+        MappedImage::find_above(&drbd::device_path(minor))
+    }
+
+    fn unmount(&self) -> io::Result<()> {
+        let mapped = self.mapped()?;
+        // A reader, or a container that is about to end, doesn't hold it up.
+        match rustix::mount::unmount(&self.point, UnmountFlags::DETACH) {
+            Ok(()) | Err(Errno::INVAL | Errno::NOENT) => {}
+            Err(errno) => return Err(errno.into()),
+        }
+        // A container that is being started must fail, and not get an empty directory. The next mount creates it again.
+        let _ = std::fs::remove_dir(&self.point);
+        mapped.map_or(Ok(()), MappedImage::cut_off)
+    }
+}
+
+/// The two nodes of an epoch have the same, and a node that hasn't heard of the epoch can't connect.
+fn secret(copy: &MirrorCopy, connection: MirrorConnection) -> String {
+    let digest = Sha256::new()
+        .chain_update(connection.key.0.to_be_bytes())
+        .chain_update(connection.epoch.0.to_be_bytes())
+        .chain_update(copy.volume.to_string());
+    // DRBD takes 63 characters.
+    format!("{:.48x}", digest.finalize())
+}
+
+fn retry_while_busy(attempt: impl Fn() -> io::Result<()>) -> io::Result<()> {
+    for _ in 1..BUSY_ATTEMPTS {
+        if attempt().is_ok() {
+            return Ok(());
+        }
+        std::thread::sleep(BUSY_INTERVAL);
+    }
+    attempt()
+}

@@ -1,0 +1,92 @@
+//! This node's copies of mirrored volumes. `mill_volume` decides what happens to them.
+//!
+//! A mirrored volume is mounted from device-mapper on DRBD on a loop device on its image. The secondary has the lower three.
+//! `VOLUME.drbd` beside the image has DRBD's metadata.
+
+mod device;
+pub(super) mod mark;
+mod users;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use async_trait::async_trait;
+use mill_model::mirror::{CopyState, MirrorConnection, MirrorCopy, MirrorEpoch};
+use mill_model::{NodeId, Timestamp, VolumeId};
+
+pub(super) use device::MirrorDevice;
+pub(super) use mark::Mark;
+
+use super::block::drbd::{self, Drbd};
+use super::{VolumeError, mapped_image};
+use crate::files;
+
+/// A node's copies of mirrored volumes. Each method may be repeated.
+#[async_trait]
+pub trait MirroredCopies {
+    /// Lists the copies that are marked as mirrored, with their stamps.
+    fn marked_copies(&self) -> BTreeMap<VolumeId, Option<Timestamp>>;
+
+    /// Returns the node as which this machine has marked its copy. `None` if that isn't marked.
+    async fn marked_by(&self, volume: &VolumeId) -> Result<Option<NodeId>, VolumeError>;
+
+    /// Returns true if the data with this stamp can't be mounted until the node's mirror has done its next step.
+    async fn awaits_mirror(&self, volume: &VolumeId, stamp: Option<Timestamp>) -> bool;
+
+    async fn inspect_copy(&self, copy: &MirrorCopy) -> Result<CopyState, VolumeError>;
+
+    /// Ends a copy's connection, and writes it to disk. With an epoch, also marks the image, if there is one.
+    async fn close_copy(&self, copy: &MirrorCopy, epoch: Option<MirrorEpoch>) -> Result<(), VolumeError>;
+
+    /// Lets the waiting writes of an unconnected copy continue. It never waits for another operation.
+    async fn resume_copy(&self, volume: &VolumeId) -> Result<(), VolumeError>;
+
+    /// Makes an unconnected copy primary, and gives it its size. A mounted volume gets its DRBD device without an interruption.
+    async fn serve_copy(&self, copy: &MirrorCopy) -> Result<(), VolumeError>;
+
+    /// Makes a primary copy wait for its peer, unless it has done that in this epoch.
+    async fn connect_copy(&self, copy: &MirrorCopy, connection: MirrorConnection) -> Result<(), VolumeError>;
+
+    /// The same for a secondary copy, which it creates if necessary.
+    async fn receive_copy(&self, copy: &MirrorCopy, connection: MirrorConnection) -> Result<(), VolumeError>;
+
+    /// Writes a volume's cached changes, unmounts it, and makes its copy secondary. It stays connected.
+    async fn release_copy(&self, volume: &VolumeId) -> Result<(), VolumeError>;
+
+    /// Kills the containers that have a volume mounted, fails all further I/O, and removes its devices.
+    async fn stop_copy(&self, volume: &VolumeId) -> Result<(), VolumeError>;
+
+    /// Makes a copy a plain volume. It stays mounted.
+    async fn dissolve_copy(&self, volume: &VolumeId) -> Result<(), VolumeError>;
+}
+
+/// Returns true if this machine's kernel has what a mirror needs.
+pub fn supports_mirrors() -> bool {
+    Drbd::is_available() && mapped_image::is_supported()
+}
+
+/// Returns the device through which the image at a volume's directory must be mounted. `None` if it isn't mirrored.
+pub(super) fn device_to_mount(point: &Path) -> io::Result<Option<PathBuf>> {
+    if Mark::read(point)?.is_none() {
+        return Ok(None);
+    }
+    let primary = MirrorDevice::at(point).resource()?.filter(|resource| resource.state.is_primary);
+    let minor = primary.and_then(|resource| resource.minor);
+    minor
+        .map(|minor| Some(drbd::device_path(minor)))
+        .ok_or_else(|| io::Error::other("the cluster hasn't confirmed that this copy has the newest data"))
+}
+
+/// Removes the mark and the metadata at a volume's directory. Fails while its device exists.
+pub(super) fn forget(point: &Path) -> io::Result<()> {
+    if !point.with_extension(mark::EXTENSION).try_exists()? {
+        return Ok(());
+    }
+    let device = MirrorDevice::at(point);
+    if device.resource()?.is_some() {
+        return Err(io::Error::other("its mirror hasn't stopped yet"));
+    }
+    files::remove(&device.metadata_path())?;
+    Mark::remove(point)
+}

@@ -1,0 +1,280 @@
+//! Orders the changes of mirrored copies with the other changes of their volumes.
+//!
+//! # Why
+//! A mount holds its volume's turn while it waits for a frozen device. So whatever ends a freeze happens before the turn is taken.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+use std::sync::{Arc, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use mill_model::mirror::{CopyState, MirrorConnection, MirrorCopy, MirrorEpoch};
+use mill_model::{NodeId, Timestamp, VolumeId};
+use tokio::time::timeout;
+use tracing::{info, warn};
+
+use super::volume::LocalVolume;
+use super::{LocalVolumes, with_extension};
+use crate::error_chain;
+use crate::volumes::image::{Image, reserve, sync_parent};
+use crate::volumes::loopback::is_mounted;
+use crate::volumes::mapped_image::MappedImage;
+use crate::volumes::mirror::{self, Mark, MirrorDevice};
+use crate::volumes::{MirroredCopies, VolumeError, stamp, system};
+
+/// Time for writing a volume's cache. If the peer fails meanwhile, that hangs until the caller has acted on the failure.
+const RELEASE_WITHIN: Duration = Duration::from_secs(10);
+
+/// Reads the marks below the directory of all volumes.
+pub(super) fn read_marks(directory: &Path) -> BTreeMap<VolumeId, Option<Timestamp>> {
+    let mut marks = BTreeMap::new();
+    for (id, path) in with_extension(directory, |it| it == mirror::mark::EXTENSION) {
+        marks.extend(Mark::read(&path).ok().flatten().map(|mark| (id, mark.stamp)));
+    }
+    marks
+}
+
+impl LocalVolumes {
+    /// Stops the mirrors of a machine that goes down, so that their peers needn't wait for it, and no unmount hangs on a frozen device.
+    pub async fn stop_mirrors(&self) {
+        for id in self.marked_copies().keys() {
+            if let Err(error) = self.release_copy(id).await {
+                warn!(volume = %id, error = error_chain(&error), "a volume is stopped with unwritten changes");
+            }
+        }
+        for id in self.marked_copies().keys() {
+            if let Err(error) = self.stop_copy(id).await {
+                warn!(volume = %id, error = error_chain(&error), "a mirror can't be stopped");
+            }
+        }
+    }
+
+    /// Lists the marked copies that have a device. It blocks.
+    pub(crate) fn running_mirrors(&self) -> Vec<VolumeId> {
+        let is_running =
+            |id: &VolumeId| MirrorDevice::at(&self.volume(id).point).resource().is_ok_and(|it| it.is_some());
+        self.marked_copies().into_keys().filter(is_running).collect()
+    }
+
+    fn marks(&self) -> MutexGuard<'_, BTreeMap<VolumeId, Option<Timestamp>>> {
+        self.marks.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Runs a change to its end, after the earlier changes of the same mirror. It then notes whether the copy is marked.
+    async fn change_mirror<F>(
+        &self,
+        id: &VolumeId,
+        change: impl FnOnce(Arc<LocalVolume>) -> F,
+    ) -> Result<(), VolumeError>
+    where
+        F: Future<Output = Result<(), VolumeError>> + Send + 'static,
+    {
+        let volume = self.volume(id);
+        let change = change(Arc::clone(&volume));
+        let all = self.clone();
+        let id = id.clone();
+        let turn = Arc::clone(&volume.mirror_turn).lock_owned().await;
+        let run = async move {
+            let result = change.await;
+            match volume.on_mirror("read the mark of", |_, point| Mark::read(point)).await {
+                Ok(Some(mark)) => _ = all.marks().insert(id, mark.stamp),
+                Ok(None) if result.is_ok() => _ = all.marks().remove(&id),
+                _ => {}
+            }
+            drop(turn);
+            result
+        };
+        // Unlike `detached`, this needs nothing of a disk that may have failed.
+        tokio::spawn(run).await.map_err(|error| system("reach", &self.directory)(io::Error::other(error)))?
+    }
+}
+
+#[async_trait]
+impl MirroredCopies for LocalVolumes {
+    fn marked_copies(&self) -> BTreeMap<VolumeId, Option<Timestamp>> {
+        self.marks().clone()
+    }
+
+    async fn marked_by(&self, id: &VolumeId) -> Result<Option<NodeId>, VolumeError> {
+        let mark = self.volume(id).on_mirror("read the mark of", |_, point| Mark::read(point)).await?;
+        Ok(mark.map(|mark| mark.node))
+    }
+
+    async fn awaits_mirror(&self, id: &VolumeId, stamp: Option<Timestamp>) -> bool {
+        if !self.marks().contains_key(id) {
+            return false;
+        }
+        let check = move |device: &MirrorDevice, point: &Path| {
+            let state = device.resource()?.map(|resource| resource.state);
+            Ok(match Mark::read(point)? {
+                Some(mark) if mark.stamp == stamp => !state.is_some_and(|it| it.is_primary && !it.is_frozen),
+                _ => state.is_some(),
+            })
+        };
+        // The mount reports an error.
+        self.volume(id).on_mirror("look at", check).await.unwrap_or(false)
+    }
+
+    async fn inspect_copy(&self, copy: &MirrorCopy) -> Result<CopyState, VolumeError> {
+        let own = copy.clone();
+        self.volume(&copy.volume).on_mirror("look at", move |device, _| device.inspect(&own)).await
+    }
+
+    async fn close_copy(&self, copy: &MirrorCopy, epoch: Option<MirrorEpoch>) -> Result<(), VolumeError> {
+        let own = copy.clone();
+        let close = move |device: &MirrorDevice, point: &Path| {
+            device.close()?;
+            let has_data = device.inspect(&own)?.files.is_some_and(|files| files.size.is_some());
+            match epoch {
+                Some(epoch) if has_data => Mark::of(&own, epoch).write(point),
+                _ => Ok(()),
+            }
+        };
+        self.change_mirror(&copy.volume, async |volume| volume.on_mirror("disconnect", close).await).await
+    }
+
+    async fn resume_copy(&self, id: &VolumeId) -> Result<(), VolumeError> {
+        self.volume(id).on_mirror("resume", |device, _| device.resume()).await
+    }
+
+    async fn serve_copy(&self, copy: &MirrorCopy) -> Result<(), VolumeError> {
+        self.change_mirror(&copy.volume, |volume| serve(volume, copy.clone())).await
+    }
+
+    async fn connect_copy(&self, copy: &MirrorCopy, connection: MirrorConnection) -> Result<(), VolumeError> {
+        let own = copy.clone();
+        let connect = move |device: &MirrorDevice, point: &Path| {
+            if has_connected(point, &own, connection)? { Ok(()) } else { device.connect(&own, connection) }
+        };
+        self.change_mirror(&copy.volume, async |volume| volume.on_mirror("connect", connect).await).await
+    }
+
+    async fn receive_copy(&self, copy: &MirrorCopy, connection: MirrorConnection) -> Result<(), VolumeError> {
+        crate::files::create_private_directory(&self.directory).map_err(system("create", &self.directory))?;
+        self.make_room_for_image(&copy.volume, copy.stamp, copy.size).await;
+        self.change_mirror(&copy.volume, |volume| receive(volume, copy.clone(), connection)).await
+    }
+
+    async fn release_copy(&self, id: &VolumeId) -> Result<(), VolumeError> {
+        let volume = self.volume(id);
+        let point = volume.point.clone();
+        let release = tokio::spawn(async move {
+            let _turn = volume.turn.lock().await;
+            volume.on_mirror("hand over", |device, _| device.release()).await
+        });
+        match timeout(RELEASE_WITHIN, release).await {
+            Ok(Ok(result)) => result,
+            Ok(Err(error)) => Err(system("hand over", &point)(io::Error::other(error))),
+            Err(_) => Err(system("hand over", &point)(io::ErrorKind::TimedOut.into())),
+        }
+    }
+
+    async fn stop_copy(&self, id: &VolumeId) -> Result<(), VolumeError> {
+        let parent = self.cgroup_parent.clone();
+        let stop = async move |volume: Arc<LocalVolume>| {
+            volume.on_mirror("stop", move |device, _| device.fail(&parent)).await?;
+            let _turn = volume.turn.lock().await;
+            volume.on_mirror("stop", |device, _| device.stop()).await
+        };
+        self.change_mirror(id, stop).await
+    }
+
+    async fn dissolve_copy(&self, id: &VolumeId) -> Result<(), VolumeError> {
+        let dissolve = async |volume: Arc<LocalVolume>| {
+            volume.on_mirror("resume", |device, _| device.close().and_then(|()| device.resume())).await?;
+            let _turn = volume.turn.lock().await;
+            let remove =
+                |device: &MirrorDevice, point: &Path| device.bypass().and_then(|()| mirror::forget(point));
+            volume.on_mirror("remove the mirror of", remove).await
+        };
+        self.change_mirror(id, dissolve).await
+    }
+}
+
+impl LocalVolume {
+    async fn on_mirror<T: Send + 'static>(
+        &self,
+        doing: &'static str,
+        work: impl FnOnce(&MirrorDevice, &Path) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, VolumeError> {
+        let point = self.point.clone();
+        let run = move || work(&MirrorDevice::at(&point), &point);
+        crate::files::off_thread(run).await.flatten().map_err(system(doing, &self.point))
+    }
+}
+
+async fn serve(volume: Arc<LocalVolume>, copy: MirrorCopy) -> Result<(), VolumeError> {
+    let _turn = volume.turn.lock().await;
+    let image = Image::at(&volume.point);
+    let is_awaited = volume.is_awaited();
+    let is_found = move |device: &MirrorDevice, point: &Path| {
+        if !is_awaited {
+            Image::at(point).unmount_unless_mapped();
+        }
+        Ok(device.resource()?.is_some() || MappedImage::find(&Image::at(point).file)?.is_some())
+    };
+    if !volume.on_mirror("look at", is_found).await? && image.is_attached(&volume.timings).await? {
+        return Err(VolumeError::NotMapped);
+    }
+
+    let size = copy.size;
+    if let Err(error) = volume.off_thread(move |point| Image::at(point).begin_growth(size)).await {
+        warn!(volume = %copy.volume, error = error_chain(&error), "a mirrored volume keeps its size");
+    }
+    volume.on_mirror("mirror", move |device, _| device.serve(&copy)).await?;
+    if image.grows()
+        && is_mounted(&volume.point)?
+        && let Err(error) = image.grow_mounted().await
+    {
+        info!(image = %image.file.display(), error = error_chain(&error), "a volume can't grow while it is mounted");
+    }
+    Ok(())
+}
+
+async fn receive(
+    volume: Arc<LocalVolume>,
+    copy: MirrorCopy,
+    connection: MirrorConnection,
+) -> Result<(), VolumeError> {
+    let _turn = volume.turn.lock().await;
+    let receive = move |point: &Path| {
+        if has_connected(point, &copy, connection).map_err(system("read the mark of", point))? {
+            return Ok(());
+        }
+        let has_grown = create_image(point, &copy)?;
+        let device = MirrorDevice::at(point);
+        let connected =
+            device.prepare_to_receive(&copy, has_grown).and_then(|()| device.connect(&copy, connection));
+        connected.map_err(system("mirror", point))
+    };
+    volume.off_thread(receive).await
+}
+
+/// Gives the secondary an image of at least the copy's size. Returns true if its length has changed.
+fn create_image(point: &Path, copy: &MirrorCopy) -> Result<bool, VolumeError> {
+    let project = point.parent().unwrap_or(point);
+    std::fs::create_dir_all(project).map_err(system("create", project))?;
+    // Only this node's own copy may be overwritten. The mark comes first, so that a crash leaves no image without one.
+    let mark = Mark::read_own(point, copy).map_err(system("read the mark of", point))?;
+    if mark.is_none() || !stamp::matches(point, copy.stamp)? {
+        stamp::replace(point, copy.stamp)?;
+        Mark::of(copy, MirrorEpoch::default()).write(point).map_err(system("mark", point))?;
+    }
+
+    let image = Image::at(point);
+    if image.exists()? && image.length()? >= copy.size {
+        return Ok(false);
+    }
+    if !image.exists()? {
+        image.create_empty()?;
+    }
+    reserve(&image.file, copy.size)?;
+    sync_parent(&image.file)?;
+    Ok(true)
+}
+
+fn has_connected(point: &Path, copy: &MirrorCopy, connection: MirrorConnection) -> io::Result<bool> {
+    Ok(Mark::read_own(point, copy)?.is_some_and(|mark| mark.epoch >= connection.epoch))
+}

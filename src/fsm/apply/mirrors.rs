@@ -1,0 +1,300 @@
+//! Creates mirrors, applies the steps of their nodes, and takes volumes and nodes out of them.
+
+use std::collections::BTreeMap;
+
+use mill_model::limits::MIRROR_PORTS;
+use mill_model::mirror::{MirrorEpoch, MirrorId, MirrorKey};
+use mill_model::names::VolumeName;
+use mill_model::{Bytes, NodeId, ProjectName, VolumeId};
+
+use crate::cluster::Cluster;
+use crate::command::{ApplyResult, CommandOutput};
+use crate::mirror::{
+    Mirror, MirrorCommand, MirrorPhase, MirrorPlan, MirrorReport, MirrorRequest, MirrorStep, MirroredVolume,
+    Pair,
+};
+use crate::presence::Presence;
+use crate::rejected::{DataRefusal, Rejected};
+use crate::transfer::{Leftover, LeftoverKind, Transfer, TransferKind, TransferState};
+use crate::volume::Volume;
+
+impl Cluster {
+    pub(super) fn run_mirror_command(&mut self, command: MirrorCommand) -> ApplyResult {
+        match command {
+            MirrorCommand::Create { project, primary, key, plan } => {
+                let mirror = self.new_mirror(project, primary, key);
+                self.plan_mirror(mirror, plan)?;
+            }
+            MirrorCommand::Plan(id, plan) => self.plan_mirror(self.known_mirror(id)?, plan)?,
+            MirrorCommand::Advance(request) => self.advance_mirror(&request)?,
+            MirrorCommand::Report { id, node, report } => {
+                let mirror = self.mirrors.get_mut(&id).filter(|it| it.pair.has(node));
+                let mirror = mirror.ok_or(DataRefusal::Overtaken)?;
+                if mirror.pair.primary == node {
+                    mirror.primary_report = report;
+                } else {
+                    mirror.secondary_report = report;
+                }
+            }
+            MirrorCommand::Grow(id, size) => {
+                self.check_no_transfer(&id)?;
+                let volume = self.volumes.get_mut(&id).filter(|it| it.size.is_some_and(|old| old < size));
+                volume.ok_or(DataRefusal::Overtaken)?.size = Some(size);
+            }
+        }
+        Ok(CommandOutput::Plain)
+    }
+
+    /// Returns true if a new transfer only has to change the roles in a mirror. Refuses one that would overwrite its copy.
+    pub(super) fn is_switch(&self, transfer: &Transfer) -> Result<bool, DataRefusal> {
+        let found = transfer.volume_ids().find_map(|id| Some((self.mirror_of(&id)?, id)));
+        let Some((mirror, id)) = found.filter(|_| transfer.makes_copies()) else { return Ok(false) };
+        let is_unchanged = |(id, size): (VolumeId, &Option<Bytes>)| {
+            self.volumes.get(&id).is_some_and(|volume| volume.size == *size)
+        };
+        let fits = mirror.pair.secondary == Some(transfer.to)
+            && transfer.volumes.keys().eq(mirror.volumes.keys())
+            && transfer.volume_ids().zip(transfer.volumes.values()).all(is_unchanged);
+        let is_lost = |volume: &Volume| volume.is_missing() || !self.nodes.contains_key(&volume.node);
+        let is_only_copy = mirror.has_usable_copy() && self.volumes.get(&id).is_some_and(is_lost);
+        match transfer.kind {
+            TransferKind::Move { .. } if fits => Ok(true),
+            TransferKind::Failover { from }
+                if fits && from == mirror.pair.primary && mirror.has_usable_copy() =>
+            {
+                Ok(true)
+            }
+            _ if is_only_copy => Err(DataRefusal::OnlyMirror(id)),
+            _ if [mirror.pair.secondary, mirror.plan.secondary].contains(&Some(transfer.to)) => {
+                Err(DataRefusal::MirrorInTheWay(id))
+            }
+            _ => Ok(false),
+        }
+    }
+
+    /// Makes the secondary's copies the volumes at a person's request. The old data may have newer writes, so it is set aside.
+    pub(super) fn force_promotion(&mut self, transfer: Transfer) -> Result<(), Rejected> {
+        let mirror = transfer.volume_ids().find_map(|id| self.mirror_of(&id).cloned());
+        let mut mirror = mirror.ok_or(DataRefusal::Overtaken)?;
+        for id in mirror.volume_ids() {
+            self.leave_copy(id, mirror.pair.primary, LeftoverKind::Diverged);
+        }
+        mirror.pair = Pair {
+            primary: transfer.to,
+            primary_epoch: MirrorEpoch::default(),
+            ..mirror.pair.without_secondary()
+        };
+        mirror.copy_complete_at = None;
+        self.follow_primary(&mut mirror)?;
+
+        let state = TransferState::Done { paused_at: Some(self.time), at: self.time };
+        self.put_transfer(Transfer { state, ..transfer });
+        self.put_mirror(mirror);
+        Ok(())
+    }
+
+    /// Takes a volume out of its mirror, because its data is replaced or given up.
+    pub(super) fn unmirror(&mut self, id: &VolumeId) {
+        let Some(mut mirror) = self.mirror_of(id).cloned() else { return };
+        mirror.plan.volumes.remove(&id.name);
+        if mirror.volumes.remove(&id.name).is_some()
+            && let Some(secondary) = mirror.pair.secondary
+        {
+            let is_lost = |volume: &Volume| volume.is_missing() || !self.nodes.contains_key(&volume.node);
+            let may_be_newer = mirror.pair.phase == MirrorPhase::Ahead
+                || mirror.has_usable_copy() && self.volumes.get(id).is_some_and(is_lost);
+            let kind = if may_be_newer { LeftoverKind::Diverged } else { LeftoverKind::Copy };
+            self.leave_copy(id.clone(), secondary, kind);
+        }
+        self.put_mirror(mirror);
+    }
+
+    /// Lets the mirrors of a removed node continue without it. A usable copy keeps its mirror, for a failover.
+    pub(super) fn remove_from_mirrors(&mut self, node: NodeId) {
+        for (_, mut mirror) in self.mirrors.clone() {
+            mirror.plan.secondary.take_if(|planned| *planned == node);
+            if mirror.pair.secondary == Some(node) {
+                mirror.pair = mirror.pair.without_secondary();
+                mirror.copy_complete_at = None;
+                self.note_new_secondary(&mut mirror);
+            }
+            let is_lost = !self.nodes.contains_key(&mirror.pair.primary) && !mirror.has_usable_copy();
+            let ids: Vec<VolumeId> = mirror.volume_ids().chain(mirror.planned_ids()).collect();
+            self.put_mirror(mirror);
+            if is_lost {
+                ids.iter().for_each(|id| self.unmirror(id));
+            }
+        }
+    }
+
+    fn known_mirror(&self, id: MirrorId) -> Result<Mirror, DataRefusal> {
+        self.mirrors.get(&id).cloned().ok_or(DataRefusal::Overtaken)
+    }
+
+    fn new_mirror(&self, project: ProjectName, primary: NodeId, key: MirrorKey) -> Mirror {
+        let after_last = self.mirrors.get_max().map_or(0, |(last, _)| last.0.saturating_add(1));
+        let id = MirrorId(self.time.0.max(after_last));
+        Mirror {
+            id,
+            project,
+            key,
+            pair: Pair {
+                // A node may still have the epoch of an earlier mirror beside the data.
+                epoch: MirrorEpoch(id.0),
+                primary,
+                secondary: None,
+                phase: MirrorPhase::Left,
+                primary_epoch: MirrorEpoch::default(),
+            },
+            volumes: BTreeMap::new(),
+            plan: MirrorPlan::default(),
+            copy_complete_at: None,
+            unprotected_since: self.time,
+            primary_report: MirrorReport::default(),
+            secondary_report: MirrorReport::default(),
+        }
+    }
+
+    fn plan_mirror(&mut self, mirror: Mirror, plan: MirrorPlan) -> Result<(), Rejected> {
+        let mirror = Mirror { plan, ..mirror };
+        if let Some(secondary) = mirror.plan.secondary {
+            self.name_of(secondary)?;
+        }
+        for id in mirror.volume_ids().chain(mirror.planned_ids()) {
+            self.check_no_transfer(&id)?;
+            let is_eligible = |it: &Volume| {
+                it.node == mirror.pair.primary && it.size.is_some() && it.disk.is_none() && !it.is_deleted
+            };
+            if !self.volumes.get(&id).is_some_and(is_eligible)
+                || self.mirror_of(&id).is_some_and(|other| other.id != mirror.id)
+                || mirror.plan.secondary == Some(mirror.pair.primary)
+            {
+                return Err(DataRefusal::Overtaken.into());
+            }
+        }
+        self.put_mirror(mirror);
+        Ok(())
+    }
+
+    fn advance_mirror(&mut self, request: &MirrorRequest) -> Result<(), Rejected> {
+        let mut mirror = self.known_mirror(request.id)?;
+        if request.step == MirrorStep::Promote && self.unmirrored_neighbour(&mirror).is_some() {
+            return Err(DataRefusal::Overtaken.into());
+        }
+        let was_in_sync = mirror.is_in_sync();
+        mirror.pair = mirror
+            .pair
+            .after(request.node, request.epoch, request.phase, request.step)
+            .ok_or(DataRefusal::Overtaken)?;
+        if was_in_sync {
+            mirror.copy_complete_at = Some(self.time);
+            mirror.unprotected_since = self.time;
+        }
+
+        match request.step {
+            MirrorStep::ContinueAlone => self.apply_plan(&mut mirror, &request.sizes),
+            MirrorStep::Start => mirror.copy_complete_at = None,
+            MirrorStep::Ahead => mirror.copy_complete_at = Some(self.time),
+            MirrorStep::Promote => self.follow_primary(&mut mirror)?,
+            MirrorStep::Ready | MirrorStep::InSync | MirrorStep::Leave => {}
+        }
+        // The users of a switch run again until the secondary has caught up.
+        if let Some(switch) = self.switch_of(&mirror).filter(|_| !mirror.is_in_sync()).cloned() {
+            let state = if mirror.pair.secondary == Some(switch.to) {
+                TransferState::Copying
+            } else {
+                TransferState::Failed { reason: "the mirror has left that node".to_owned(), at: self.time }
+            };
+            self.put_transfer(Transfer { state, ..switch });
+        }
+        self.put_mirror(mirror);
+        Ok(())
+    }
+
+    /// Must not fail: the primary's writes wait for this entry.
+    fn apply_plan(&mut self, mirror: &mut Mirror, sizes: &BTreeMap<VolumeName, Bytes>) {
+        let has_new_secondary = mirror.plan.secondary != mirror.pair.secondary;
+        let dropped =
+            mirror.volume_ids().filter(|id| has_new_secondary || !mirror.plan.volumes.contains(&id.name));
+        for (id, secondary) in dropped.filter_map(|id| Some((id, mirror.pair.secondary?))) {
+            self.leave_copy(id, secondary, LeftoverKind::Copy);
+        }
+        if has_new_secondary {
+            mirror.pair.secondary = mirror.plan.secondary;
+            mirror.copy_complete_at = None;
+            self.note_new_secondary(mirror);
+        }
+
+        mirror.volumes.retain(|name, _| mirror.plan.volumes.contains(name));
+        for (name, found) in sizes.iter().filter(|(name, _)| mirror.plan.volumes.contains(*name)) {
+            let id = VolumeId::new(&mirror.project, name);
+            let size = self.volumes.get(&id).and_then(|volume| volume.size).unwrap_or_default().max(*found);
+            if let Some(mirrored) = mirror.volumes.get_mut(name) {
+                mirrored.size = size;
+            } else if let Some(port) = self.free_mirror_port(mirror) {
+                self.drop_standby(&id);
+                mirror.volumes.insert(name.clone(), MirroredVolume { port, size });
+                mirror.copy_complete_at = None;
+            }
+        }
+    }
+
+    /// Gives the volumes to the new primary, and counts their users on the old one as ended.
+    fn follow_primary(&mut self, mirror: &mut Mirror) -> Result<(), Rejected> {
+        let node = mirror.pair.primary;
+        let node_name = self.name_of(node)?;
+        let ids: Vec<VolumeId> = mirror.volume_ids().collect();
+        let at = self.time;
+        self.end_transfers(|transfer| {
+            let paused_at = if let TransferState::Paused { at } = transfer.state { at } else { at };
+            let done = TransferState::Done { paused_at: Some(paused_at), at };
+            let is_concerned = transfer.makes_copies() && ids.iter().any(|id| transfer.has(id));
+            is_concerned.then_some(if transfer.is_switch { done } else { TransferState::Cancelled { at } })
+        });
+
+        for id in &ids {
+            let users: Vec<_> = self.volume_users(id).map(|(user, _)| user.clone()).collect();
+            self.fence_users(&users)?;
+            if let Some(volume) = self.volumes.get_mut(id) {
+                volume.node = node;
+                volume.node_name = node_name.clone();
+                volume.presence = Presence::Present;
+                volume.fingerprint = None;
+            }
+        }
+
+        if mirror.pair.secondary.take_if(|old| !self.nodes.contains_key(old)).is_some() {
+            mirror.copy_complete_at = None;
+        }
+        mirror.plan.volumes.retain(|name| mirror.volumes.contains_key(name));
+        mirror.plan.secondary = mirror.pair.secondary;
+        mirror.primary_report = MirrorReport::default();
+        self.note_new_secondary(mirror);
+        self.note_change_to_save();
+        Ok(())
+    }
+
+    fn note_new_secondary(&self, mirror: &mut Mirror) {
+        mirror.unprotected_since = self.time;
+        mirror.secondary_report = MirrorReport::default();
+    }
+
+    fn free_mirror_port(&self, changed: &Mirror) -> Option<u16> {
+        let all = || self.mirrors.values().chain([changed]).flat_map(|mirror| mirror.volumes.values());
+        MIRROR_PORTS.into_iter().find(|port| all().all(|volume| volume.port != *port))
+    }
+
+    fn leave_copy(&mut self, volume: VolumeId, node: NodeId, kind: LeftoverKind) {
+        let stamp = self.volumes.get(&volume).and_then(Volume::stamp);
+        self.leave_over(Leftover { volume, node, stamp, kind });
+    }
+
+    /// Forgets a mirror that has no volumes, and gets none.
+    fn put_mirror(&mut self, mirror: Mirror) {
+        if mirror.volumes.is_empty() && mirror.plan.volumes.is_empty() {
+            self.mirrors.remove(&mirror.id);
+        } else {
+            self.mirrors.insert(mirror.id, mirror);
+        }
+    }
+}

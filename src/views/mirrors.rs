@@ -1,0 +1,120 @@
+//! Shows the mirrors of volumes, and finds their problems.
+
+use mill_api::mirrors::MirrorStatus;
+use mill_api::status::Alarm;
+use mill_control::leader::disks::is_away;
+use mill_control::leader::mirrors::{LACKS_DRBD, choose_secondary};
+use mill_control::leader::transfers::group_of;
+use mill_fsm::Cluster;
+use mill_fsm::mirror::{Mirror, MirrorPhase};
+use mill_fsm::transfer::TransferState;
+use mill_model::VolumeId;
+
+use crate::View;
+use crate::warnings::Warning;
+
+/// Says how a node gets what a mirror needs.
+pub const INSTALL_DRBD: &str = "Debian's kernels have DRBD; on Ubuntu, install `linux-modules-extra-$(uname -r)`, and restart the daemon";
+
+/// Returns `None` for a volume that has no mirror, and needs none.
+pub fn status(view: &View<'_>, id: &VolumeId) -> Option<MirrorStatus> {
+    let cluster = view.cluster;
+    let Some(mirror) = cluster.mirror_of(id).filter(|mirror| mirror.has(id)) else {
+        let problem = || reason_for_none(view, id);
+        let status = || MirrorStatus { node: None, in_sync: false, copied_percent: None, problem: problem() };
+        return cluster.volumes_to_mirror(&id.project).contains(&id.name).then(status);
+    };
+    let problem = problem(view, mirror, id);
+    Some(MirrorStatus {
+        node: mirror.pair.secondary.map(|node| view.node_name(node)),
+        in_sync: mirror.is_in_sync() && problem.is_none(),
+        copied_percent: mirror.primary_report.copied_percent.filter(|_| !mirror.is_in_sync()),
+        problem,
+    })
+}
+
+/// Returns the advice for a service that waits for a volume, if a person could fail over to its mirror.
+pub fn failover_hint(cluster: &Cluster, id: &VolumeId) -> Option<String> {
+    let mirror = cluster.mirror_of(id).filter(|mirror| mirror.has(id))?;
+    let node = &cluster.nodes.get(&mirror.pair.secondary?)?.facts.name;
+    if mirror.is_in_sync() {
+        return Some(format!("its mirror on {node} takes over automatically"));
+    }
+    Some(format!(
+        "`mill volume failover {id}` starts it on the copy on {node}, from {} or earlier",
+        mirror.copy_complete_at?
+    ))
+}
+
+/// One warning for each mirror that makes no progress. A node that is down has its own.
+pub(crate) fn warnings(view: &View<'_>) -> Vec<Warning> {
+    let warning = |mirror: &Mirror| {
+        let id = mirror.volume_ids().next()?;
+        let detail = format!(": {id}: {}", obstacle(view, mirror, &id)?);
+        Some(Warning::new(Alarm::Mirror, &id, detail).in_project(&id.project))
+    };
+    view.cluster.mirrors.values().filter_map(warning).collect()
+}
+
+fn problem(view: &View<'_>, mirror: &Mirror, id: &VolumeId) -> Option<String> {
+    let cluster = view.cluster;
+    obstacle(view, mirror, id).or_else(|| match mirror.pair.secondary {
+        None => reason_for_none(view, id),
+        Some(node) if view.down.contains(&node) => Some(format!("{} is down", view.node_name(node))),
+        Some(_) => cluster
+            .unmirrored_neighbour(mirror)
+            .map(|other| format!("its services also need {other}, which isn't mirrored")),
+    })
+}
+
+/// Returns the cause that the mirror's nodes know of, with its remedy.
+fn obstacle(view: &View<'_>, mirror: &Mirror, id: &VolumeId) -> Option<String> {
+    let cluster = view.cluster;
+    let pair = mirror.pair;
+    let primary = &cluster.volumes.get(id)?.node_name;
+    let secondary = pair.secondary.map(|node| view.node_name(node));
+    let failover = || failover_hint(cluster, id).filter(|_| !mirror.is_in_sync());
+    if let (MirrorPhase::Ahead, Some(secondary)) = (pair.phase, &secondary) {
+        return Some(format!(
+            "the disk of {primary} has failed writes that {secondary} has, and {secondary} has restarted since. `mill volume failover {id}` continues on {secondary}"
+        ));
+    }
+    if is_away(cluster, &view.down, pair.primary) {
+        let hint = failover()?;
+        return Some(format!(
+            "{primary} may have the newest data, but is down. Start it; if it is lost, {hint}"
+        ));
+    }
+
+    let is_secondary_down = pair.secondary.is_some_and(|node| view.down.contains(&node));
+    let Some(trouble) = &mirror.primary_report.trouble else {
+        return mirror.secondary_report.trouble.clone().filter(|_| !is_secondary_down);
+    };
+    Some(match (secondary, failover()) {
+        (Some(secondary), _) if is_secondary_down && pair.phase.involves_secondary() => {
+            format!(
+                "{trouble}. Start {secondary}; if it is lost, `mill remove {secondary}` lets {primary} continue"
+            )
+        }
+        (_, Some(hint)) => format!("{trouble}. If that can't be fixed, {hint}"),
+        (_, None) => trouble.clone(),
+    })
+}
+
+/// Returns `None` if the volume is about to get its second copy.
+fn reason_for_none(view: &View<'_>, id: &VolumeId) -> Option<String> {
+    let cluster = view.cluster;
+    let volume = cluster.volumes.get(id)?;
+    if cluster.nodes.contains_key(&volume.node) && !cluster.can_mirror(volume.node) {
+        return Some(format!("{} can't have a mirror: {LACKS_DRBD}", volume.node_name));
+    }
+    if volume.size.is_none()
+        && let Some(TransferState::Failed { reason, .. }) =
+            cluster.transfers.values().rfind(|it| it.has(id)).map(|it| &it.state)
+    {
+        return Some(format!("it can't be copied into a volume with a size: {reason}"));
+    }
+    let reason =
+        choose_secondary(cluster, &view.down, (&id.project, &group_of(cluster, id)), &[volume.node]).err()?;
+    Some(format!("no node can have its mirror: {reason}"))
+}

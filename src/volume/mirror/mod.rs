@@ -1,0 +1,157 @@
+//! Runs this node's side of its mirrors (see `mill_fsm::mirror`).
+
+mod decision;
+#[cfg(test)]
+mod model;
+mod side;
+mod sizing;
+mod stray;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use mill_fsm::mirror::Mirror;
+use mill_model::mirror::{MirrorConnection, MirrorCopy, MirrorEpoch, MirrorId};
+use mill_model::{Bytes, ProjectName, Timestamp, VolumeId};
+
+use crate::context::Context;
+use crate::runner::{ActivityStatus, Effect, Input, Procedure, Runner};
+
+/// Work on the mirrors of a node.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum MirrorTask {
+    /// Plays this node's part in a mirror.
+    Side(MirrorId),
+    /// Gives sizes to a project's mirrored volumes that have none in their config.
+    Size(ProjectName),
+    /// Makes a plain volume of one that has lost its mirror.
+    Dissolve(VolumeId),
+    /// Stops the device of a copy that is no longer the volume or its mirror.
+    Abandon(VolumeId),
+}
+
+/// An operation on this node's copies. Each may be repeated.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum MirrorOperation {
+    /// Replies with [`crate::Reply::Copies`].
+    Inspect(Vec<MirrorCopy>),
+    /// Ends the connection, and writes the copies to disk. A primary also records the epoch beside them.
+    Close(Vec<MirrorCopy>, Option<MirrorEpoch>),
+    /// Lets the copies be mounted and written without a peer.
+    Serve(Vec<MirrorCopy>),
+    /// Connects the primary's copies, once in each epoch.
+    Connect(Vec<MirrorCopy>, MirrorConnection),
+    /// Prepares the secondary's copies to be overwritten, and connects them, once in each epoch.
+    Receive(Vec<MirrorCopy>, MirrorConnection),
+    /// Unmounts the volumes, so that the secondary takes over at once.
+    Release(Vec<VolumeId>),
+    /// Kills the volumes' containers, fails their writes, and removes the devices.
+    Stop(Vec<VolumeId>),
+    /// Takes DRBD out from under a volume, which stays mounted.
+    Dissolve(VolumeId),
+    /// Replies with [`crate::Reply::Uses`], for the volumes whose use is known.
+    Measure(Vec<VolumeId>),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct VolumeUse {
+    pub volume: VolumeId,
+    pub size: Option<Bytes>,
+    pub used: Bytes,
+    pub free: Option<Bytes>,
+}
+
+/// The state machine of a node's mirrors.
+pub struct MirrorStateMachine {
+    runner: Runner<MirrorTask>,
+}
+
+impl Default for MirrorStateMachine {
+    fn default() -> Self {
+        Self { runner: Runner::new() }
+    }
+}
+
+impl MirrorStateMachine {
+    /// `marked` has the stamps of the copies on this node that are marked as mirrored.
+    #[must_use = "an effect that isn't executed leaves a mirror stuck"]
+    pub fn step(
+        &mut self,
+        context: &Context<'_>,
+        marked: &BTreeMap<VolumeId, Option<Timestamp>>,
+        input: Input<MirrorTask>,
+    ) -> Vec<Effect<MirrorTask>> {
+        let mut effects = vec![];
+        if let Input::Finished(task, result) = input {
+            self.runner.finish(context, &task, result, &mut effects);
+        }
+
+        let mut due = BTreeSet::new();
+        let own = context.cluster.mirrors.values().filter(|mirror| mirror.pair.has(context.node));
+        due.extend(own.map(|mirror| MirrorTask::Side(mirror.id)));
+        due.extend(sizing::due_projects(context).map(MirrorTask::Size));
+        due.extend(marked.iter().filter_map(|(id, stamp)| stray::due_task(context, id, *stamp)));
+        self.runner.advance(context, &due, procedure, &mut effects);
+        effects
+    }
+
+    pub fn activities(&self) -> impl Iterator<Item = ActivityStatus<'_, MirrorTask>> {
+        self.runner.statuses()
+    }
+}
+
+impl MirrorTask {
+    /// Names the task for `mill actors` and for logs.
+    pub fn describe(&self, context: &Context<'_>) -> String {
+        match self {
+            Self::Side(id) => match context.cluster.mirrors.get(id) {
+                Some(Mirror { project, pair, .. }) if pair.primary == context.node => {
+                    format!("primary of {project}")
+                }
+                Some(Mirror { project, .. }) => format!("secondary of {project}"),
+                None => "former mirror".to_owned(),
+            },
+            Self::Size(project) => format!("sizes of {project}"),
+            Self::Dissolve(id) | Self::Abandon(id) => format!("former mirror of {id}"),
+        }
+    }
+}
+
+impl MirrorOperation {
+    /// Lists its volumes for logs.
+    pub fn volume_names(&self) -> String {
+        let names: Vec<String> = match self {
+            Self::Inspect(copies)
+            | Self::Close(copies, _)
+            | Self::Serve(copies)
+            | Self::Connect(copies, _)
+            | Self::Receive(copies, _) => copies.iter().map(|copy| copy.volume.to_string()).collect(),
+            Self::Release(ids) | Self::Stop(ids) | Self::Measure(ids) => {
+                ids.iter().map(ToString::to_string).collect()
+            }
+            Self::Dissolve(id) => vec![id.to_string()],
+        };
+        names.join(", ")
+    }
+
+    pub const fn phase(&self) -> &'static str {
+        match self {
+            Self::Inspect(_) => "reading the devices' state",
+            Self::Close(..) => "disconnecting",
+            Self::Serve(_) => "continuing alone",
+            Self::Connect(..) | Self::Receive(..) => "connecting",
+            Self::Release(_) => "handing over",
+            Self::Stop(_) => "stopping the devices",
+            Self::Dissolve(_) => "removing the mirror",
+            Self::Measure(_) => "measuring",
+        }
+    }
+}
+
+fn procedure(task: &MirrorTask) -> Box<dyn Procedure> {
+    match task.clone() {
+        MirrorTask::Side(id) => Box::new(side::Side::new(id)),
+        MirrorTask::Size(project) => Box::new(sizing::Sizing::new(project)),
+        MirrorTask::Dissolve(id) => Box::new(stray::Cleanup::new(MirrorOperation::Dissolve(id))),
+        MirrorTask::Abandon(id) => Box::new(stray::Cleanup::new(MirrorOperation::Stop(vec![id]))),
+    }
+}

@@ -1,0 +1,390 @@
+//! Watches this node's devices of one mirror, and executes the actions that [`super::decision`] chooses.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use mill_fsm::mirror::{Mirror, MirrorCommand, MirrorPhase, MirrorReport, MirrorRequest, MirrorStep};
+use mill_fsm::transfer::TransferState;
+use mill_model::mirror::{CopyState, Link, MirrorConnection, MirrorCopy, MirrorEpoch, MirrorId};
+use mill_model::{NodeId, Phase, VolumeId};
+
+use super::MirrorOperation;
+use super::decision::{Action, Facts, Memory, Obstacle, decide};
+use crate::context::Context;
+use crate::operation::{ErrorKind, Operation, OperationError, Reply};
+use crate::runner::{Next, Procedure, Recovery};
+
+/// Time between two looks at the devices. It adds to each failover, and to the stall of commits when a secondary fails.
+const INSPECTION_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Time for which a secondary lets a primary continue alone before it takes over. DRBD may tell the two 4 s apart that they have
+/// lost each other. A needless failover loses nothing, but restarts the services.
+const TAKEOVER_AFTER: Duration = Duration::from_secs(5);
+
+/// Time for which a copy waits for its connection. DRBD tries every 4 s, and needs two sockets.
+const CONNECT_WITHIN: Duration = Duration::from_secs(20);
+
+/// The longest pause after a failure. Writes may be waiting for the next attempt.
+const RETRY_WITHIN: Duration = Duration::from_secs(5);
+
+/// Steps in which the progress of a copy is reported. Each is an entry in the log.
+const PROGRESS_STEP_PERCENT: u64 = 10;
+
+pub(super) struct Side {
+    id: MirrorId,
+    step: Step,
+    memory: Memory,
+    /// False until the node has heard from a leader. The state of a new daemon may be from before its own requests.
+    has_caught_up: bool,
+    /// The epoch whose connection is down, and the uptime since which a leader was known to exist meanwhile.
+    down_since: Option<(MirrorEpoch, Duration)>,
+    /// The error of the last action.
+    failure: Option<String>,
+    /// True from a connection that has timed out until one works.
+    cannot_connect: bool,
+}
+
+enum Step {
+    CatchUp,
+    /// Waits until this uptime.
+    Idle(Duration),
+    /// `has_leader` is true right after [`Self::CatchUp`].
+    Inspect {
+        has_leader: bool,
+    },
+    Inspecting {
+        copies: Vec<MirrorCopy>,
+        has_leader: bool,
+    },
+    Decide(Observation),
+    Acting(Action, MirrorEpoch),
+    ReportFailure,
+    Reporting {
+        then_back_off: bool,
+    },
+    BackOff,
+}
+
+/// The state of the mirror's volumes, and then that of the planned ones.
+struct Observation {
+    copies: Vec<MirrorCopy>,
+    states: Vec<CopyState>,
+    has_leader: bool,
+}
+
+impl Side {
+    pub(super) const fn new(id: MirrorId) -> Self {
+        Self {
+            id,
+            step: Step::CatchUp,
+            memory: Memory::Nothing,
+            has_caught_up: false,
+            down_since: None,
+            failure: None,
+            cannot_connect: false,
+        }
+    }
+
+    fn inspect(&mut self, context: &Context<'_>, mirror: &Mirror, has_leader: bool) -> Next {
+        let copies = copies_of(context, mirror);
+        self.step = Step::Inspecting { copies: copies.clone(), has_leader };
+        Next::Run(Operation::Mirror(MirrorOperation::Inspect(copies)))
+    }
+
+    fn catch_up(&mut self) -> Next {
+        self.step = Step::CatchUp;
+        Next::Run(Operation::CatchUp)
+    }
+
+    fn act(&mut self, context: &Context<'_>, mirror: &Mirror, seen: &Observation) -> Next {
+        if seen.copies != copies_of(context, mirror) {
+            return self.inspect(context, mirror, seen.has_leader);
+        }
+        let states = seen.states.get(..mirror.volumes.len()).unwrap_or_default();
+        let Some(is_overdue) = self.is_overdue(context, mirror, states, seen.has_leader) else {
+            return self.catch_up();
+        };
+
+        let cluster = context.cluster;
+        let switch = cluster.switch_of(mirror).filter(|it| matches!(it.state, TransferState::Paused { .. }));
+        let may_take_over = cluster.unmirrored_neighbour(mirror).is_none();
+        let action = decide(&Facts {
+            pair: mirror.pair,
+            node: context.node,
+            copies: states,
+            memory: self.memory,
+            needs_change: cluster.mirror_needs_change(mirror),
+            is_handing_over: switch.is_some_and(|it| cluster.transfer_users(it).next().is_none()),
+            may_take_over,
+            is_overdue: is_overdue || may_take_over && has_lost_users(context, mirror),
+        });
+        match action {
+            // Without a leader, a closed connection would stop the primary's writes for nothing.
+            Action::Close if !seen.has_leader => self.catch_up(),
+            Action::Connect if has_leftovers(context, mirror) => {
+                self.rest(context, mirror, states, Action::Wait)
+            }
+            _ => match operation_for(context, mirror, seen, action) {
+                Some(operation) => {
+                    self.step = Step::Acting(action, mirror.pair.epoch);
+                    Next::Run(operation)
+                }
+                None => self.rest(context, mirror, states, action),
+            },
+        }
+    }
+
+    /// Returns `None` if the wait for the connection can't begin before a leader has answered. After a network failure of all
+    /// nodes, the primary needs that time too.
+    fn is_overdue(
+        &mut self,
+        context: &Context<'_>,
+        mirror: &Mirror,
+        states: &[CopyState],
+        has_leader: bool,
+    ) -> Option<bool> {
+        let has_link =
+            |test: fn(Link) -> bool| states.iter().any(|it| it.device.is_some_and(|it| test(it.link)));
+        if has_link(|link| matches!(link, Link::Connected { .. })) {
+            self.cannot_connect = false;
+        }
+        let is_expected = matches!(mirror.pair.phase, MirrorPhase::Copying | MirrorPhase::InSync);
+        if !is_expected || !has_link(|link| link == Link::Waiting) {
+            self.down_since = None;
+            return Some(false);
+        }
+
+        let epoch = mirror.pair.epoch;
+        let since = match self.down_since {
+            Some((known, since)) if known == epoch => since,
+            _ if has_leader => self.down_since.insert((epoch, context.uptime)).1,
+            _ => return None,
+        };
+        let limit = if mirror.is_in_sync() { TAKEOVER_AFTER } else { CONNECT_WITHIN };
+        let is_overdue = context.uptime >= since + limit;
+        self.cannot_connect |= is_overdue && !mirror.is_in_sync();
+        Some(is_overdue)
+    }
+
+    /// Updates this node's report if necessary, and waits for the next inspection.
+    fn rest(&mut self, context: &Context<'_>, mirror: &Mirror, states: &[CopyState], action: Action) -> Next {
+        let is_copying = mirror.pair.phase == MirrorPhase::Copying && mirror.pair.primary == context.node;
+        let report = MirrorReport {
+            trouble: self.trouble(context, mirror, action),
+            copied_percent: if is_copying { copied_percent(mirror, states) } else { None },
+        };
+        if let Some(write) = report_change(context, mirror, report) {
+            self.step = Step::Reporting { then_back_off: false };
+            return Next::Run(write);
+        }
+
+        let until = context.uptime + INSPECTION_INTERVAL;
+        self.step = Step::Idle(until);
+        Next::WaitUntil(phase_name(mirror), until)
+    }
+
+    fn trouble(&mut self, context: &Context<'_>, mirror: &Mirror, action: Action) -> Option<String> {
+        if mirror.is_in_sync() {
+            self.failure = None;
+        }
+        let here = context.name_of(context.node);
+        let peer =
+            peer_of(context, mirror).map_or_else(|| "its peer".to_owned(), |node| context.name_of(node));
+        match action {
+            Action::Blocked(Obstacle::Secondary) => {
+                Some(format!("{here} has restarted, and waits for {peer}, which may have newer data"))
+            }
+            Action::Blocked(Obstacle::Unreadable) => Some(format!("{here} can't read its disk")),
+            Action::Blocked(Obstacle::Missing) => Some(format!("{here} doesn't find the data")),
+            Action::Blocked(Obstacle::Outdated) => {
+                Some(format!("the disk of {here} was restored to an earlier state"))
+            }
+            _ if self.cannot_connect && self.failure.is_none() => {
+                let ports: Vec<String> = mirror.volumes.values().map(|it| it.port.to_string()).collect();
+                Some(format!("{here} can't connect to {peer} at TCP port {}", ports.join(", ")))
+            }
+            _ => self.failure.clone(),
+        }
+    }
+}
+
+impl Procedure for Side {
+    fn next(&mut self, context: &Context<'_>) -> Result<Next, OperationError> {
+        let Some(mirror) = context.cluster.mirrors.get(&self.id) else { return Ok(Next::Done) };
+        if !self.has_caught_up {
+            return Ok(self.catch_up());
+        }
+        Ok(match std::mem::replace(&mut self.step, Step::Inspect { has_leader: false }) {
+            Step::Idle(until) if context.uptime < until => {
+                self.step = Step::Idle(until);
+                Next::WaitUntil(phase_name(mirror), until)
+            }
+            Step::Inspect { has_leader } => self.inspect(context, mirror, has_leader),
+            Step::Decide(seen) => self.act(context, mirror, &seen),
+            Step::ReportFailure => {
+                let report = MirrorReport { trouble: self.failure.clone(), copied_percent: None };
+                let Some(write) = report_change(context, mirror, report) else { return Ok(Next::Backoff) };
+                self.step = Step::Reporting { then_back_off: true };
+                Next::Run(write)
+            }
+            Step::BackOff => Next::Backoff,
+            _ => self.inspect(context, mirror, false),
+        })
+    }
+
+    fn finish(&mut self, context: &Context<'_>, reply: Reply) -> Result<(), OperationError> {
+        let inspect = Step::Inspect { has_leader: false };
+        self.step = match (std::mem::replace(&mut self.step, Step::BackOff), reply) {
+            (Step::CatchUp, _) => {
+                self.has_caught_up = true;
+                Step::Inspect { has_leader: true }
+            }
+            (Step::Inspecting { copies, has_leader }, Reply::Copies(states)) => {
+                Step::Decide(Observation { copies, states, has_leader })
+            }
+            (Step::Acting(action, epoch), _) => {
+                self.memory = Memory::after(action, epoch);
+                if matches!(action, Action::Serve | Action::Connect) {
+                    self.failure = None;
+                }
+                // If the new epoch doesn't help, the next one must not follow at once.
+                if action == Action::Serve {
+                    Step::Idle(context.uptime + INSPECTION_INTERVAL)
+                } else {
+                    inspect
+                }
+            }
+            (Step::Reporting { then_back_off: true }, _) => Step::BackOff,
+            _ => inspect,
+        };
+        Ok(())
+    }
+
+    fn fail(&mut self, context: &Context<'_>, error: &OperationError) -> Recovery {
+        let mirror = context.cluster.mirrors.get(&self.id);
+        if error.kind == ErrorKind::Unavailable {
+            self.down_since = None;
+        }
+        // A new plan may remove the cause.
+        if self.memory == Memory::Granted && mirror.is_some_and(|it| context.cluster.mirror_needs_change(it))
+        {
+            self.memory = Memory::Nothing;
+        }
+        self.step = if error.is_transient() {
+            Step::Idle(context.uptime + INSPECTION_INTERVAL)
+        } else {
+            self.failure = Some(context.reason(error));
+            Step::ReportFailure
+        };
+        if self.has_caught_up { Recovery::Continue } else { Recovery::Backoff }
+    }
+
+    fn backoff(&self, _: &Context<'_>, failures: u32) -> Duration {
+        let limit = if self.has_caught_up { RETRY_WITHIN } else { INSPECTION_INTERVAL };
+        INSPECTION_INTERVAL.saturating_mul(failures).min(limit)
+    }
+}
+
+/// Returns `None` for an action that only waits.
+fn operation_for(
+    context: &Context<'_>,
+    mirror: &Mirror,
+    seen: &Observation,
+    action: Action,
+) -> Option<Operation> {
+    let is_primary = mirror.pair.primary == context.node;
+    let members = || seen.copies.iter().take(mirror.volumes.len()).cloned().collect();
+    Some(Operation::Mirror(match action {
+        Action::Wait | Action::Blocked(_) => return None,
+        Action::Ask(step) => return Some(request(context, mirror, seen, step)),
+        Action::Close => MirrorOperation::Close(seen.copies.clone(), is_primary.then_some(mirror.pair.epoch)),
+        Action::Serve => MirrorOperation::Serve(members()),
+        Action::Connect if is_primary => MirrorOperation::Connect(members(), connection(context, mirror)?),
+        Action::Connect => MirrorOperation::Receive(members(), connection(context, mirror)?),
+        Action::Release => MirrorOperation::Release(mirror.volume_ids().collect()),
+        Action::Stop => MirrorOperation::Stop(mirror.volume_ids().collect()),
+    }))
+}
+
+fn request(context: &Context<'_>, mirror: &Mirror, seen: &Observation, step: MirrorStep) -> Operation {
+    let epoch = mirror.pair.epoch;
+    let mut sizes = BTreeMap::new();
+    if step == MirrorStep::ContinueAlone {
+        for (copy, state) in seen.copies.iter().zip(&seen.states) {
+            // A volume that was planned after the connection was closed lacks this epoch, and would count as outdated.
+            let files = state.files.filter(|files| files.epoch == epoch);
+            sizes.extend(files.and_then(|files| files.size).map(|size| (copy.volume.name.clone(), size)));
+        }
+    }
+    Operation::write(MirrorCommand::Advance(MirrorRequest {
+        id: mirror.id,
+        node: context.node,
+        epoch,
+        phase: mirror.pair.phase,
+        step,
+        sizes,
+    }))
+}
+
+/// Lists the mirror's volumes, followed on the primary by the planned ones.
+fn copies_of(context: &Context<'_>, mirror: &Mirror) -> Vec<MirrorCopy> {
+    let copy = |volume| context.cluster.mirror_copy(mirror, volume, context.node);
+    let mut copies: Vec<MirrorCopy> = mirror.volume_ids().map(copy).collect();
+    if mirror.pair.primary == context.node {
+        copies.extend(mirror.planned_ids().map(copy));
+    }
+    copies
+}
+
+fn connection(context: &Context<'_>, mirror: &Mirror) -> Option<MirrorConnection> {
+    let address = |node| context.cluster.nodes.get(&node).map(mill_fsm::Node::address);
+    Some(MirrorConnection {
+        epoch: mirror.pair.epoch,
+        key: mirror.key,
+        own_address: address(context.node)?,
+        peer_address: address(peer_of(context, mirror)?)?,
+    })
+}
+
+fn peer_of(context: &Context<'_>, mirror: &Mirror) -> Option<NodeId> {
+    if mirror.pair.primary == context.node { mirror.pair.secondary } else { Some(mirror.pair.primary) }
+}
+
+/// Returns true on a secondary if the leader has given up the containers on the primary. Its kernel may still answer.
+fn has_lost_users(context: &Context<'_>, mirror: &Mirror) -> bool {
+    let is_lost =
+        |id: VolumeId| context.cluster.volume_users(&id).any(|(user, _)| user.status.phase == Phase::Lost);
+    mirror.is_in_sync() && mirror.pair.primary != context.node && mirror.volume_ids().any(is_lost)
+}
+
+/// A leftover may have the stamp of the new copy, which it would then remove.
+fn has_leftovers(context: &Context<'_>, mirror: &Mirror) -> bool {
+    mirror.pair.primary != context.node
+        && context.cluster.leftovers.iter().any(|it| it.node == context.node && mirror.has(&it.volume))
+}
+
+fn report_change(context: &Context<'_>, mirror: &Mirror, report: MirrorReport) -> Option<Operation> {
+    let is_primary = mirror.pair.primary == context.node;
+    let known = if is_primary { &mirror.primary_report } else { &mirror.secondary_report };
+    (*known != report)
+        .then(|| Operation::write(MirrorCommand::Report { id: mirror.id, node: context.node, report }))
+}
+
+fn copied_percent(mirror: &Mirror, states: &[CopyState]) -> Option<u8> {
+    let is_connected = |it: &CopyState| it.device.is_some_and(|it| matches!(it.link, Link::Connected { .. }));
+    if !states.iter().all(is_connected) {
+        return None;
+    }
+    let total = mirror.volumes.values().fold(0_u64, |sum, it| sum.saturating_add(it.size.0));
+    let remaining = states.iter().fold(0_u64, |sum, it| sum.saturating_add(it.remaining.0));
+    let percent = total.saturating_sub(remaining).saturating_mul(100).checked_div(total)?;
+    u8::try_from(percent / PROGRESS_STEP_PERCENT * PROGRESS_STEP_PERCENT).ok()
+}
+
+const fn phase_name(mirror: &Mirror) -> &'static str {
+    match mirror.pair.phase {
+        MirrorPhase::InSync => "in sync",
+        MirrorPhase::Copying => "copying",
+        MirrorPhase::Left | MirrorPhase::Alone | MirrorPhase::Ready | MirrorPhase::Ahead => "not connected",
+    }
+}
