@@ -90,7 +90,7 @@ fn run(args: &[String], known: &[&'static [Scenario]], parallelism: Parallelism)
             ScenarioSetup::Older(commit, _) => setup.release(commit).is_none(),
             // Its emulated machines need the cores to themselves.
             ScenarioSetup::Stock(_) => true,
-            ScenarioSetup::Guest(_) => !cfg!(target_arch = "x86_64"),
+            ScenarioSetup::Guest(_) | ScenarioSetup::Guests(_) => !cfg!(target_arch = "x86_64"),
             _ => scenario.name == NFS.name && !options.vm,
         };
         for Scenario { name, .. } in scenarios.extract_if(.., lacks_requirement) {

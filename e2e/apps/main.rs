@@ -8,6 +8,7 @@ use std::process::ExitCode;
 
 mod checked;
 mod hello;
+mod ledger;
 mod life;
 mod postgres;
 mod settings;
@@ -44,6 +45,7 @@ const PROGRAMS: &[Program] = &[
     ("udp-echo", "sends back each datagram that reaches $PORT, and for `who` its sender", udp::echo),
     ("wire-server", "answers `wire-client` on $PORT, else 7000", wire::serve),
     ("wire-client", "measures the way to the `wire-server` at the HOST:PORT that follows", wire::measure),
+    ("ledger", "syncs numbers to /data and /wal, and lists them, on $LEDGER_PORT, else 7100", ledger::serve),
     ("exit", "ends after $AFTER_MS with $CODE, or by a signal if $HOW is `abort`", works::exit),
     ("hog", "takes $HOG_MB of memory after $AFTER_MS and keeps it", works::hog),
     ("chatter", "writes numbered lines to both outputs, $RATE a second, $COUNT at most", works::chatter),

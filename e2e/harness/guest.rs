@@ -1,4 +1,4 @@
-//! Runs a node in User-Mode Linux, for kernel features that the test machine may lack, such as device-mapper.
+//! Runs nodes in User-Mode Linux, for kernel features that the test machine may lack, such as device-mapper and DRBD.
 //!
 //! The guest's kernel is a process of the scenario, and needs no KVM. It sees the scenario's files read-only, and has `/var/lib` on
 //! a disk of its own. It has no BTF, so its services need the host's network. Debian builds it only for x86.
@@ -10,9 +10,10 @@ use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::rc::Rc;
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group, test_kill_process_group};
 use serde_json::Value;
 
 use super::cli::Mill;
@@ -23,15 +24,19 @@ use super::tool::Tool;
 use super::{Context as _, Failed, Machine, PollResult, until};
 
 const PACKAGE: &str = "user-mode-linux";
-const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 1);
-const TAP: &str = "guest1";
 const DISK_SIZE: &str = "6G";
+
+/// The file of the disk for `/var/lib`, and that of the disk which a guest of a cluster has for its volumes.
+const DISKS: [&str; 2] = ["disk", "volumes"];
 
 /// The port of a root shell, which only the scenario's own network reaches.
 const SHELL_PORT: u16 = 23;
 
 /// Time limit for a boot or a shell command. Every system call of the guest is traced, so it is slow on a busy machine.
 const WITHIN: Duration = Duration::from_secs(120);
+
+/// A guest that is off doesn't refuse a connection.
+const CONNECT_WITHIN: Duration = Duration::from_secs(5);
 
 /// The guest's first process. The kernel passes the parameters that it doesn't know as environment variables.
 const INIT: &str = r#"#!/bin/sh
@@ -46,7 +51,13 @@ printf '#!/bin/sh\nexec /sbin/modprobe --dirname %s "$@"\n' "$KERNEL" >/run/modp
 echo /run/modprobe >/proc/sys/kernel/modprobe
 /run/modprobe -a loop overlay tun ipv6 dm-mod
 
-busybox hostname node-1
+if [ -b /dev/ubdb ]; then
+    export DM_DISABLE_UDEV=1
+    dmsetup create volumes --table "0 $(blockdev --getsz /dev/ubdb) linear /dev/ubdb 0"
+    mkdir -p -m 700 /var/lib/mill /var/lib/mill/volumes; mount /dev/mapper/volumes /var/lib/mill/volumes
+fi
+
+busybox hostname "$NODE"
 ip link set lo up; ip address add "$MILL_ADVERTISE/24" dev vec0; ip link set vec0 up
 
 # As under systemd, so that a busy container doesn't starve the daemon's helpers, which have a low priority.
@@ -61,14 +72,16 @@ done &
 exec busybox nc -ll -p 23 -e /bin/sh
 "#;
 
-/// A running guest that is the only node of a cluster.
+/// A running guest.
 pub struct Guest {
-    /// An admin's command line, which runs outside of the guest.
+    /// An admin's command line, which runs outside of the guest and talks to it.
     pub mill: Mill,
+    number: u8,
     folder: PathBuf,
     kernel: PathBuf,
-    process: KernelProcess,
-    registry: Registry,
+    /// `None` while its power is off.
+    process: Option<KernelProcess>,
+    registry: Rc<Registry>,
 }
 
 /// The kernel and its helper processes. They are killed when this value is dropped.
@@ -99,31 +112,59 @@ impl Guest {
     /// # Errors
     /// It doesn't come up.
     pub fn start(machine: &Machine, kernel: &Path) -> Result<Self, Failed> {
-        let registry = start_bridge(machine, &machine.folder.join("hosts"))?;
-        Tool::new("ip").args(["tuntap", "add", TAP, "mode", "tap"]).run()?;
-        Tool::new("ip").args(["link", "set", TAP, "master", WIRE, "up"]).run()?;
+        Self::start_cluster(machine, kernel, 1)?.pop().or_fail("a guest")
+    }
 
-        let folder = machine.folder.join("hosts/host-1");
-        fs::create_dir_all(&folder).or_fail("a guest's directory")?;
-        Tool::new("mkfs.ext4").args(["-q", "-m", "0", "disk", DISK_SIZE]).within(&folder).run()?;
-        fs::write(folder.join("init"), INIT).or_fail("a guest's init")?;
-        fs::set_permissions(folder.join("init"), fs::Permissions::from_mode(0o755))
-            .or_fail("a guest's init")?;
+    /// Boots guests with empty disks, and makes a cluster of them. Each of several has a second disk, which can fail.
+    ///
+    /// # Errors
+    /// They don't come up.
+    pub fn start_cluster(machine: &Machine, kernel: &Path, count: u8) -> Result<Vec<Self>, Failed> {
+        let registry = Rc::new(start_bridge(machine, &machine.folder.join("hosts"))?);
+        let mut guests = vec![];
+        for number in 1..=count {
+            let folder = machine.folder.join(format!("hosts/host-{number}"));
+            create_files(&folder, count > 1)?;
+            Tool::new("ip").args(["tuntap", "add", &tap(number), "mode", "tap"]).run()?;
+            Tool::new("ip").args(["link", "set", &tap(number), "master", WIRE, "up"]).run()?;
+            let mill = machine.mill.clone();
+            let registry = Rc::clone(&registry);
+            guests
+                .push_mut(Self { mill, number, folder, kernel: kernel.to_owned(), process: None, registry })
+                .power_on()?;
+        }
+        for guest in &guests {
+            until("the guest's daemon answers", WITHIN, || {
+                guest.shell("test -S /run/mill/mill.sock").map(PollResult::Yes)
+            })?;
+        }
 
-        let process = KernelProcess::start(kernel, &folder, machine.mill.binary(), &registry)?;
-        let mut guest =
-            Self { mill: machine.mill.clone(), folder, kernel: kernel.to_owned(), process, registry };
-        until("the guest's daemon answers", WITHIN, || {
-            guest.shell("test -S /run/mill/mill.sock").map(PollResult::Yes)
-        })?;
-        let created = guest.shell(
-            r#""$BINARY" init >/dev/null 2>&1 && "$BINARY" token create --role admin --name test --json 2>/dev/null"#,
-        )?;
-        let created: Value = serde_json::from_str(&created).or_fail(&created)?;
-        let address = format!("https://{ADDRESS}:4400");
-        guest.mill =
-            guest.mill.with_env("MILL_ADDR", &address).with_env("MILL_TOKEN", created.text("/token")?);
-        Ok(guest)
+        let (first, others) = guests.split_first().or_fail("a guest")?;
+        let join_token = first.local_json("init")?.text("/join_token")?.to_owned();
+        for other in others {
+            other.shell(&format!(
+                r#"echo '{join_token}' | "$BINARY" join {}:4400 --token -"#,
+                first.address()
+            ))?;
+        }
+        let created = first.local_json("token create --role admin --name test")?;
+        for guest in &mut guests {
+            let address = format!("https://{}:4400", guest.address());
+            guest.mill = guest
+                .mill
+                .clone()
+                .with_env("MILL_ADDR", &address)
+                .with_env("MILL_TOKEN", created.text("/token")?);
+        }
+        Ok(guests)
+    }
+
+    pub fn name(&self) -> String {
+        format!("node-{}", self.number)
+    }
+
+    pub const fn address(&self) -> Ipv4Addr {
+        Ipv4Addr::new(10, 77, 0, self.number)
     }
 
     /// Returns the full name of an image of the test registry.
@@ -136,7 +177,8 @@ impl Guest {
     /// # Errors
     /// The guest doesn't answer, or the command fails.
     pub fn shell(&self, command: &str) -> Result<String, Failed> {
-        let mut connection = TcpStream::connect((ADDRESS, SHELL_PORT)).or_fail("the guest's shell")?;
+        let mut connection = TcpStream::connect_timeout(&(self.address(), SHELL_PORT).into(), CONNECT_WITHIN)
+            .or_fail("the guest's shell")?;
         connection.set_read_timeout(Some(WITHIN)).or_fail("the guest's shell")?;
         writeln!(connection, "({command}) </dev/null 2>&1; printf '\\n%s' $?; exit").or_fail(command)?;
         let mut answer = String::new();
@@ -160,32 +202,124 @@ impl Guest {
     /// # Errors
     /// It doesn't come up.
     pub fn cut_power_and_boot(&mut self) -> Result<(), Failed> {
-        self.process.kill();
+        self.cut_power()?;
+        self.power_on()?;
+        until("the guest's API answers", WITHIN, || self.mill.ok(&["nodes"]).map(PollResult::Yes)).map(drop)
+    }
+
+    /// Kills the kernel, unless that is off.
+    ///
+    /// # Errors
+    /// Its processes don't end.
+    pub fn cut_power(&mut self) -> Result<(), Failed> {
+        let Some(mut process) = self.process.take() else { return Ok(()) };
+        process.kill();
         // Its helper processes hold the disk and the network device until they have ended.
         until("the guest's processes have ended", WITHIN, || {
-            let group = test_kill_process_group(Pid::from_child(&self.process.0));
+            let group = test_kill_process_group(Pid::from_child(&process.0));
             Ok(PollResult::at(group.is_err(), group))
-        })?;
-        self.process = KernelProcess::start(&self.kernel, &self.folder, self.mill.binary(), &self.registry)?;
-        until("the guest's API answers", WITHIN, || self.mill.ok(&["nodes"]).map(PollResult::Yes)).map(drop)
+        })
+    }
+
+    /// Begins a boot, unless the guest runs.
+    ///
+    /// # Errors
+    /// The kernel can't be started.
+    pub fn power_on(&mut self) -> Result<(), Failed> {
+        if self.process.is_none() {
+            self.process = Some(KernelProcess::start(self)?);
+        }
+        Ok(())
+    }
+
+    pub const fn is_on(&self) -> bool {
+        self.process.is_some()
+    }
+
+    /// Stops or continues the whole machine, as a hypervisor may.
+    ///
+    /// # Errors
+    /// It is off.
+    pub fn set_paused(&self, is_paused: bool) -> Result<(), Failed> {
+        let process = self.process.as_ref().or_fail("a running guest")?;
+        let signal = if is_paused { Signal::STOP } else { Signal::CONT };
+        // The other processes of the group are traced by this one, and wait for it.
+        kill_process(Pid::from_child(&process.0), signal).or_fail("a signal to the guest")
+    }
+
+    /// Makes the disk of its volumes fail all I/O until the next boot.
+    ///
+    /// # Errors
+    /// The guest doesn't answer.
+    pub fn fail_disk(&self) -> Result<(), Failed> {
+        let table = "0 $(blockdev --getsz /dev/ubdb) error";
+        self.shell(&format!(r#"dmsetup load volumes --table "{table}" && dmsetup resume --nolockfs volumes"#))
+            .map(drop)
+    }
+
+    /// Copies its disks at one instant, as a provider's snapshot does.
+    ///
+    /// # Errors
+    /// They can't be copied.
+    pub fn take_snapshot(&self) -> Result<(), Failed> {
+        self.set_paused(true)?;
+        for disk in DISKS {
+            Tool::new("cp")
+                .args(["--sparse=always", disk, &format!("{disk}.snapshot")])
+                .within(&self.folder)
+                .run()?;
+        }
+        self.set_paused(false)
+    }
+
+    /// Cuts the power, and puts the disks of [`Self::take_snapshot`] back.
+    ///
+    /// # Errors
+    /// There is no snapshot.
+    pub fn restore_snapshot(&mut self) -> Result<(), Failed> {
+        self.cut_power()?;
+        for disk in DISKS.map(|disk| self.folder.join(disk)) {
+            fs::rename(disk.with_extension("snapshot"), disk).or_fail("a guest's snapshot")?;
+        }
+        Ok(())
+    }
+
+    fn local_json(&self, command: &str) -> Result<Value, Failed> {
+        let answer = self.shell(&format!(r#""$BINARY" {command} --json 2>/dev/null"#))?;
+        serde_json::from_str(&answer).or_fail(&answer)
     }
 }
 
+fn tap(number: u8) -> String {
+    format!("guest{number}")
+}
+
+fn create_files(folder: &Path, has_second_disk: bool) -> Result<(), Failed> {
+    fs::create_dir_all(folder).or_fail("a guest's directory")?;
+    for disk in DISKS.iter().take(1 + usize::from(has_second_disk)) {
+        Tool::new("mkfs.ext4").args(["-q", "-m", "0", disk, DISK_SIZE]).within(folder).run()?;
+    }
+    fs::write(folder.join("init"), INIT).or_fail("a guest's init")?;
+    fs::set_permissions(folder.join("init"), fs::Permissions::from_mode(0o755)).or_fail("a guest's init")
+}
+
 impl KernelProcess {
-    fn start(kernel: &Path, folder: &Path, binary: &Path, registry: &Registry) -> Result<Self, Failed> {
-        let console = fs::File::options().create(true).append(true).open(folder.join("../../console.log"));
+    fn start(guest: &Guest) -> Result<Self, Failed> {
+        let Guest { folder, kernel, number, .. } = guest;
+        let console = fs::File::options().create(true).append(true).open(folder.join("console.log"));
         let console = console.or_fail("a guest's console")?;
-        let registry = registry.address();
-        let parameters = [
+        let registry = guest.registry.address();
+        let mut parameters = vec![
             "mem=1200M root=/dev/root rootfstype=hostfs ro quiet con=null con0=null,fd:1".to_owned(),
             format!("uml_dir={0} ubd0={0}/disk init={0}/init FOLDER={0}", folder.display()),
             // Without `gro`, large TCP segments are lost.
-            format!("vec0:transport=tap,gro=1,ifname={TAP},mac={}", mac_address(ADDRESS.octets()[3])),
-            format!("KERNEL={} BINARY={}", kernel.display(), binary.display()),
-            format!(
-                "MILL_ADVERTISE={ADDRESS} MILL_INSECURE_REGISTRIES={registry} MILL_REGISTRY_MIRRORS={registry}"
-            ),
+            format!("vec0:transport=tap,gro=1,ifname={},mac={}", tap(*number), mac_address(*number)),
+            format!("KERNEL={} BINARY={}", kernel.display(), guest.mill.binary().display()),
+            format!("NODE={} MILL_ADVERTISE={}", guest.name(), guest.address()),
+            format!("MILL_INSECURE_REGISTRIES={registry} MILL_REGISTRY_MIRRORS={registry}"),
         ];
+        let volumes = folder.join("volumes");
+        parameters.extend(volumes.exists().then(|| format!("ubd1={}", volumes.display())));
         let mut command = Command::new(kernel.join("usr/bin/linux.uml"));
         command.args(parameters.iter().flat_map(|line| line.split(' '))).process_group(0);
         command

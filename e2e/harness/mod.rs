@@ -21,6 +21,7 @@ mod image_cache;
 pub mod images;
 pub mod json;
 pub mod leaks;
+pub mod ledger;
 pub mod line;
 pub mod local_api;
 pub mod name_server;

@@ -156,7 +156,8 @@ mod tests {
         }
         assert_eq!(known.passed_at.len(), FURTHER.len() - 1);
 
-        let on_new_machines: BTreeSet<_> = (0..31).flat_map(|day| names(&results(None), &[], day)).collect();
+        let days = 0..FURTHER.len().div_ceil(CHOSEN - FOR_CHANGES_MAX) as u64;
+        let on_new_machines: BTreeSet<_> = days.flat_map(|day| names(&results(None), &[], day)).collect();
         assert_eq!(on_new_machines.len(), FURTHER.len() - 1);
     }
 

@@ -153,7 +153,9 @@ pub fn run(
         if needs_applications { prepare_applications(setup, &storage)? } else { PathBuf::new() };
     let needs_stock = scenarios.iter().any(|scenario| matches!(scenario.setup, ScenarioSetup::Stock(_)));
     let stock = if needs_stock { stock::prepare(&setup.folder)? } else { PathBuf::new() };
-    let needs_guest = scenarios.iter().any(|scenario| matches!(scenario.setup, ScenarioSetup::Guest(_)));
+    let needs_guest = scenarios
+        .iter()
+        .any(|scenario| matches!(scenario.setup, ScenarioSetup::Guest(_) | ScenarioSetup::Guests(_)));
     let guest_kernel = if needs_guest { prepare_kernel(&setup.folder)? } else { PathBuf::new() };
     let materials = Materials {
         storage,
@@ -324,7 +326,7 @@ fn run_one(setup: &Setup, scenario: &Scenario, folder: &Path, materials: &Materi
         if setup.long { "long" } else { "short" }.to_owned(),
         text(match scenario.setup {
             ScenarioSetup::Stock(_) => &materials.stock,
-            ScenarioSetup::Guest(_) => &materials.guest_kernel,
+            ScenarioSetup::Guest(_) | ScenarioSetup::Guests(_) => &materials.guest_kernel,
             _ => &materials.base,
         })?,
         text(&materials.deb)?,
@@ -383,6 +385,7 @@ pub fn play(args: &[String]) -> Result<(), Failed> {
         }
         ScenarioSetup::Stock(play) => play(StockServers::start(&machine, Path::new(base))?),
         ScenarioSetup::Guest(play) => play(&mut Guest::start(&machine, Path::new(base))?),
+        ScenarioSetup::Guests(play) => play(Guest::start_cluster(&machine, Path::new(base), 3)?),
         ScenarioSetup::Booted(play) => {
             play(&machine, SystemdMachine::start(Path::new(folder), Path::new(base))?, Path::new(deb))
         }

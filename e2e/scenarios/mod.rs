@@ -47,6 +47,7 @@ mod machine;
 mod mapped;
 mod membership;
 mod memory;
+mod mirrors;
 mod neighbours;
 mod nfs;
 mod operator_workflow;
@@ -122,6 +123,8 @@ pub enum ScenarioSetup {
     Stock(fn(StockServers) -> Result<(), Failed>),
     /// A node in User-Mode Linux, whose kernel has device-mapper.
     Guest(fn(&mut Guest) -> Result<(), Failed>),
+    /// A cluster of three such nodes, whose kernels also have DRBD.
+    Guests(fn(Vec<Guest>) -> Result<(), Failed>),
 }
 
 /// The scenarios of `cargo prove`. They use only the images of `e2e/apps` and the packages of the unit tests.
@@ -154,7 +157,9 @@ pub const CORE: &[Scenario] = &[
 
 /// Scenarios that take turns in CI: see [`crate::harness::rotation`]. The longest ones come first.
 pub const FURTHER: &[Scenario] = &[
+    mirrors::FAULTS,
     over_ssh::OVER_SSH,
+    mirrors::LIFE_CYCLE,
     snapshots::BACKUPS,
     plain_reboot::PLAIN_REBOOT,
     transfers::UNDER_LOAD,
@@ -358,6 +363,15 @@ pub const AREAS: &[(&[&str], &[Scenario])] = &[
             standbys::SHOP_FAILS_OVER,
             volumes::SHARED,
         ],
+    ),
+    (
+        &[
+            "src/volume/mirror/",
+            "src/fsm/mirror/",
+            "src/drivers/volumes/mirror/",
+            "src/drivers/volumes/block/drbd/",
+        ],
+        &[mirrors::FAULTS, mirrors::LIFE_CYCLE],
     ),
     (&["actors/clones.rs", "actors/node/clones.rs", "src/fsm/standby.rs"], &[availability::SNAPSHOTS]),
     (&["src/store/", "actors/backups/"], &[backups::ENLARGED, snapshots::BACKUPS]),

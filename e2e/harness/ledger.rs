@@ -1,0 +1,127 @@
+//! Writes numbers to the `ledger` program on whichever node runs it, and notes each that is acknowledged.
+//!
+//! Each node has a client of its own, which waits for as long as that node takes. So a deposed primary gets its chance to
+//! acknowledge a write that it can't keep.
+
+use std::collections::BTreeSet;
+use std::io::{self, BufRead as _, BufReader, Write as _};
+use std::net::{Ipv4Addr, TcpStream};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::thread;
+use std::time::Duration;
+
+use super::until::let_pass;
+use super::{Failed, PollResult, until};
+
+const PORT: u16 = 7100;
+
+/// Pause between two writes. The guests' kernels share two cores.
+const WRITE_INTERVAL: Duration = Duration::from_millis(100);
+const RECONNECT_AFTER: Duration = Duration::from_millis(500);
+
+/// A client notices a reboot only when it sends something, so it gives up on an answer after this time.
+const ANSWER_WITHIN: Duration = Duration::from_secs(40);
+
+/// Writes that show that a node serves, and isn't only finishing one.
+const WRITES_MIN: usize = 5;
+
+/// Its clients end when this value is dropped.
+pub struct Ledger(Arc<Mutex<Book>>);
+
+#[derive(Default)]
+struct Book {
+    next: u64,
+    acknowledged: Vec<(u64, Ipv4Addr)>,
+    /// The first loss that a client has found.
+    loss: Option<String>,
+    /// Counts the requests for a new comparison.
+    round: u64,
+    /// The last round whose comparison is complete, with the node.
+    compared: Option<(u64, Ipv4Addr)>,
+}
+
+impl Ledger {
+    pub fn start(nodes: impl Iterator<Item = Ipv4Addr>) -> Self {
+        let book = Arc::default();
+        for node in nodes {
+            let book = Arc::downgrade(&book);
+            thread::spawn(move || {
+                while book.strong_count() > 0 {
+                    // Most of the time, another node has the program.
+                    let _ = write_to(node, &book);
+                    let_pass(RECONNECT_AFTER);
+                }
+            });
+        }
+        Self(book)
+    }
+
+    pub fn count(&self) -> usize {
+        lock(&self.0).acknowledged.len()
+    }
+
+    /// Waits until a node acknowledges new writes and has all earlier ones. Returns that node.
+    ///
+    /// # Errors
+    /// No node does within this time, or a node has served without an acknowledged write.
+    pub fn check(&self, within: Duration) -> Result<Ipv4Addr, Failed> {
+        let (count, round) = {
+            let mut book = lock(&self.0);
+            book.round += 1;
+            (book.acknowledged.len(), book.round)
+        };
+        let served = until("the ledger takes writes", within, || {
+            let book = lock(&self.0);
+            Ok(match book.compared {
+                _ if book.loss.is_some() => PollResult::Yes(None),
+                Some((last, node)) if last == round && book.acknowledged.len() >= count + WRITES_MIN => {
+                    PollResult::Yes(Some(node))
+                }
+                _ => PollResult::No(format!("{} writes", book.acknowledged.len() - count)),
+            })
+        })?;
+        served.ok_or_else(|| Failed::because(lock(&self.0).loss.clone().unwrap_or_default()))
+    }
+}
+
+fn lock(book: &Mutex<Book>) -> MutexGuard<'_, Book> {
+    book.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Compares the node's numbers with the book after the first write of each connection and of each round.
+fn write_to(node: Ipv4Addr, book: &Weak<Mutex<Book>>) -> io::Result<()> {
+    let connection = TcpStream::connect_timeout(&(node, PORT).into(), RECONNECT_AFTER)?;
+    connection.set_read_timeout(Some(ANSWER_WITHIN))?;
+    let mut answers = BufReader::new(&connection).lines();
+    let mut ask = |request: &str| {
+        (&connection).write_all(format!("{request}\n").as_bytes())?;
+        answers.next().unwrap_or_else(|| Err(io::ErrorKind::UnexpectedEof.into()))
+    };
+
+    let mut compared_round = None;
+    while let Some(book) = book.upgrade() {
+        let (number, round, earlier) = {
+            let mut book = lock(&book);
+            book.next += 1;
+            (book.next, book.round, book.acknowledged.len())
+        };
+        if ask(&number.to_string())? != "ok" {
+            return Err(io::ErrorKind::InvalidData.into());
+        }
+        lock(&book).acknowledged.push((number, node));
+
+        if compared_round != Some(round) {
+            let found: BTreeSet<u64> = ask("list")?.split(' ').flat_map(str::parse).collect();
+            let mut book = lock(&book);
+            let lost: Vec<_> =
+                book.acknowledged.iter().take(earlier).filter(|(it, _)| !found.contains(it)).collect();
+            if !lost.is_empty() {
+                book.loss = Some(format!("{node} lacks {} of {earlier} writes: {lost:?}", lost.len()));
+            }
+            book.compared = Some((round, node));
+            compared_round = Some(round);
+        }
+        let_pass(WRITE_INTERVAL);
+    }
+    Ok(())
+}

@@ -1,0 +1,152 @@
+//! Plays the sequences of faults in which simpler rules for DRBD lose acknowledged writes.
+
+use std::io::{self, Write as _};
+use std::time::Instant;
+
+use super::{RECOVERS_WITHIN, Roles, Shop, VOLUME};
+use crate::harness::failed::expect;
+use crate::harness::guest::Guest;
+use crate::harness::{Context as _, Failed, PollResult, until};
+
+type Sequence = fn(&mut Shop, Roles) -> Result<(), Failed>;
+
+const SEQUENCES: [(&str, Sequence); 7] = [
+    ("the primary loses power", primary_loses_power),
+    ("the secondary's disk fails unreported, and both lose power", secondary_fails_before_a_blackout),
+    ("the primary is cut off while its clients wait", primary_is_cut_off),
+    ("the primary's disk fails", primary_loses_its_disk),
+    ("the primary's disk fails unreported, and both lose power", primary_fails_before_a_blackout),
+    (
+        "the secondary's disk fails unreported, and the primary loses power",
+        secondary_fails_before_the_primary,
+    ),
+    ("each node is restored from a snapshot", both_are_restored),
+];
+
+pub(super) fn run(guests: Vec<Guest>) -> Result<(), Failed> {
+    let mut shop = Shop::new(guests);
+    shop.deploy("high", r#"size="32M""#)?;
+    let mut roles = shop.recover()?;
+    for (name, sequence) in SEQUENCES {
+        let begun = Instant::now();
+        sequence(&mut shop, roles).map_err(|error| Failed::because(format!("{name}: {error}")))?;
+        roles = shop.recover().map_err(|error| Failed::because(format!("after {name}: {error}")))?;
+        say(&format!("    {name}: all of {} writes kept, in {:.0?}", shop.ledger.count(), begun.elapsed()))?;
+    }
+    Ok(())
+}
+
+fn primary_loses_power(shop: &mut Shop, roles: Roles) -> Result<(), Failed> {
+    let begun = Instant::now();
+    shop.guests[roles.primary].cut_power()?;
+    is_served_by(shop, roles.secondary)?;
+    say(&format!("    the failover took {:.1?}", begun.elapsed()))
+}
+
+/// The state still says that the secondary has every write, and it returns first.
+fn secondary_fails_before_a_blackout(shop: &mut Shop, roles: Roles) -> Result<(), Failed> {
+    fail_disk_unreported(shop, roles, roles.secondary)?;
+    shop.guests[roles.primary].cut_power()?;
+    shop.guests[roles.secondary].cut_power()?;
+    shop.guests[roles.secondary].power_on()?;
+    advises(shop, "may have the newest data, but is down")
+}
+
+fn primary_is_cut_off(shop: &mut Shop, roles: Roles) -> Result<(), Failed> {
+    let others = shop.guests.iter().enumerate().filter(|(index, _)| *index != roles.primary);
+    let routes: Vec<String> = others.map(|(_, guest)| format!("blackhole {}", guest.address())).collect();
+    let change = |verb: &str| {
+        routes.iter().try_for_each(|route| {
+            shop.guests[roles.primary].shell(&format!("ip route {verb} {route}")).map(drop)
+        })
+    };
+    change("add")?;
+    is_served_by(shop, roles.secondary)?;
+    change("delete")
+}
+
+fn primary_loses_its_disk(shop: &mut Shop, roles: Roles) -> Result<(), Failed> {
+    shop.guests[roles.primary].fail_disk()?;
+    is_served_by(shop, roles.secondary)?;
+    shop.guests[roles.primary].cut_power()
+}
+
+/// Only the secondary has the last writes, but it can't vouch for its cache.
+fn primary_fails_before_a_blackout(shop: &mut Shop, roles: Roles) -> Result<(), Failed> {
+    fail_disk_unreported(shop, roles, roles.primary)?;
+    for node in [roles.primary, roles.secondary] {
+        shop.guests[node].cut_power()?;
+    }
+    shop.guests.iter_mut().try_for_each(Guest::power_on)?;
+    advises(shop, &format!("`mill volume failover {VOLUME}` continues on"))?;
+    shop.mill()?.ok(&["volume", "failover", VOLUME, "--yes"])?;
+    is_served_by(shop, roles.secondary)?;
+    until("the old data is set aside", RECOVERS_WITHIN, || {
+        shop.guests[roles.primary]
+            .shell("ls -d /var/lib/mill/volumes/shop/data.before-failover-*")
+            .map(PollResult::Yes)
+    })
+    .map(drop)
+}
+
+/// The secondary's daemon sees a lost primary and a state that says "in sync".
+fn secondary_fails_before_the_primary(shop: &mut Shop, roles: Roles) -> Result<(), Failed> {
+    fail_disk_unreported(shop, roles, roles.secondary)?;
+    shop.guests[roles.primary].cut_power()?;
+    shop.guests[roles.secondary].shell("kill -CONT $(cat /run/daemon.pid)")?;
+    until("the primary counts as down", RECOVERS_WITHIN, || {
+        let nodes = shop.mill()?.json(&["nodes"])?;
+        Ok(PollResult::at(nodes[roles.primary]["state"] == "down", &nodes))
+    })?;
+    let node = shop.index_of(&shop.volume()?["node"])?;
+    expect(node == roles.primary, "the volume waits for its node", node)?;
+    shop.guests[roles.secondary].cut_power()
+}
+
+/// The restored secondary takes over in the end.
+fn both_are_restored(shop: &mut Shop, roles: Roles) -> Result<(), Failed> {
+    shop.guests[roles.secondary].take_snapshot()?;
+    shop.serves()?;
+    shop.guests[roles.secondary].restore_snapshot()?;
+    let roles = shop.recover()?;
+
+    shop.guests[roles.primary].take_snapshot()?;
+    shop.serves()?;
+    shop.guests[roles.primary].restore_snapshot()?;
+    shop.guests[roles.primary].power_on()?;
+    is_served_by(shop, roles.secondary)
+}
+
+/// Fails a disk while both daemons are stopped, so that DRBD alone continues on the other disk.
+fn fail_disk_unreported(shop: &Shop, roles: Roles, node: usize) -> Result<(), Failed> {
+    for node in [roles.primary, roles.secondary] {
+        shop.guests[node].shell("kill -STOP $(cat /run/daemon.pid)")?;
+    }
+    shop.guests[node].fail_disk()?;
+    until("DRBD has dropped the disk", RECOVERS_WITHIN, || {
+        shop.guests[node].shell("test $(grep -c ds:Diskless /proc/drbd) = 2").map(PollResult::Yes)
+    })?;
+    is_served_by(shop, roles.primary)
+}
+
+fn is_served_by(shop: &Shop, node: usize) -> Result<(), Failed> {
+    let begun = Instant::now();
+    // A primary without a disk serves until its secondary takes over.
+    while shop.serves()? != node {
+        expect(begun.elapsed() < RECOVERS_WITHIN, "the right node serves", node)?;
+    }
+    Ok(())
+}
+
+fn advises(shop: &Shop, advice: &str) -> Result<(), Failed> {
+    let count = shop.ledger.count();
+    until(&format!("`mill status` says: {advice}"), RECOVERS_WITHIN, || {
+        let status = shop.mill()?.run(&["status", "--json"])?;
+        Ok(PollResult::at(status.out.contains(advice), status))
+    })?;
+    expect(shop.ledger.count() <= count + 1, "no node has served meanwhile", shop.ledger.count() - count)
+}
+
+fn say(line: &str) -> Result<(), Failed> {
+    writeln!(io::stdout(), "{line}").or_fail("the scenario's output")
+}

@@ -1,0 +1,99 @@
+//! Takes a volume that is in use through the life of a mirror: its creation, growth, a backup, a restore, switches and its removal.
+
+use super::super::snapshots::create_store;
+use super::{RECOVERS_WITHIN, Roles, Shop, VOLUME};
+use crate::harness::failed::expect;
+use crate::harness::guest::Guest;
+use crate::harness::json::Fields as _;
+use crate::harness::ledger::Ledger;
+use crate::harness::world::settled;
+use crate::harness::{Context as _, Failed, PollResult, until};
+
+const DATA: &str = "/var/lib/mill/volumes/shop/data";
+
+pub(super) fn run(guests: Vec<Guest>) -> Result<(), Failed> {
+    let mut shop = Shop::new(guests);
+    shop.deploy("normal", r#"size="32M""#)?;
+    let replica = replica(&shop)?;
+    shop.deploy("high", r#"size="32M""#)?;
+    shop.recover()?;
+    expect(self::replica(&shop)? == replica, "the service runs on while it gets its mirror", &replica)?;
+
+    shop.deploy("high", r#"size="64M""#)?;
+    let roles = shop.recover()?;
+    restores_a_backup(&mut shop, roles)?;
+    let roles = shop.recover()?;
+    switches_and_leaves_a_drained_node(&mut shop, roles)?;
+
+    let replica = self::replica(&shop)?;
+    shop.deploy("normal", r#"size="64M""#)?;
+    let node = shop.serves()?;
+    has_no_mirror(&shop)?;
+    expect(self::replica(&shop)? == replica, "the service runs on while it loses its mirror", &replica)?;
+    shop.guests[node].cut_power_and_boot()?;
+    shop.serves().map(drop)
+}
+
+fn replica(shop: &Shop) -> Result<String, Failed> {
+    shop.serves()?;
+    let allocs = settled(shop.mill()?, "shop", "db", 1)?;
+    let alloc = allocs.first().or_fail("a replica")?;
+    Ok(format!("{} {}", alloc.text("/id")?, alloc["restarts"]))
+}
+
+fn restores_a_backup(shop: &mut Shop, roles: Roles) -> Result<(), Failed> {
+    for (index, guest) in shop.guests.iter().enumerate() {
+        if index != roles.primary {
+            guest.shell("mkdir /var/lib/store")?;
+        }
+    }
+    let primary = &shop.guests[roles.primary];
+    create_store(primary, "100M")?;
+    primary.shell(&format!("echo saved >{DATA}/note"))?;
+    primary.mill.run(&["volume", "backup", VOLUME])?;
+    primary.shell(&format!("echo later >{DATA}/note"))?;
+    primary.mill.ok(&["volume", "restore", VOLUME, "--yes"])?;
+    until("the backup is restored", RECOVERS_WITHIN, || {
+        primary.shell(&format!("grep -x saved {DATA}/note")).map(PollResult::Yes)
+    })?;
+    // The restore has dropped the writes since the backup.
+    shop.ledger = Ledger::start(shop.guests.iter().map(Guest::address));
+    Ok(())
+}
+
+fn switches_and_leaves_a_drained_node(shop: &mut Shop, roles: Roles) -> Result<(), Failed> {
+    let mill = shop.mill()?.clone();
+    mill.ok(&["volume", "move", VOLUME])?;
+    let switched = shop.recover()?;
+    expect(
+        (switched.primary, switched.secondary) == (roles.secondary, roles.primary),
+        "the roles are switched",
+        switched,
+    )?;
+    let grown = format!("grep -x saved {DATA}/note && test $(df --output=size -m {DATA} | tail -1) -gt 45");
+    shop.guests[switched.primary].shell(&grown)?;
+
+    let drained = shop.guests[switched.primary].name();
+    mill.ok(&["drain", &drained])?;
+    until("the drained node has no copy", RECOVERS_WITHIN, || {
+        shop.guests[switched.primary].shell(&format!("! test -e {DATA}.img")).map(PollResult::Yes)
+    })?;
+    let moved = shop.recover()?;
+    expect(
+        ![moved.primary, moved.secondary].contains(&switched.primary),
+        "the other two have the mirror",
+        moved,
+    )?;
+    mill.ok(&["resume", &drained]).map(drop)
+}
+
+fn has_no_mirror(shop: &Shop) -> Result<(), Failed> {
+    until("no node has a device or a mark", RECOVERS_WITHIN, || {
+        let mut images = 0;
+        for guest in &shop.guests {
+            guest.shell(&format!("! grep -q cs: /proc/drbd && ! ls {DATA}.mirror && ! ls {DATA}.drbd"))?;
+            images += usize::from(guest.shell(&format!("test -e {DATA}.img")).is_ok());
+        }
+        Ok(PollResult::at(images == 1, images))
+    })
+}

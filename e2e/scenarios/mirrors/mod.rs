@@ -1,0 +1,114 @@
+//! Tests mirrors on the kernel's DRBD, against a ledger of acknowledged writes (product promise P20).
+
+mod faults;
+mod life_cycle;
+
+use std::fs;
+use std::time::Duration;
+
+use serde_json::Value;
+
+use super::transfers::text;
+use super::{Scenario, ScenarioSetup};
+use crate::harness::cli::Mill;
+use crate::harness::guest::Guest;
+use crate::harness::json::Fields as _;
+use crate::harness::ledger::Ledger;
+use crate::harness::{Context as _, Failed, PollResult, until};
+
+pub(super) const FAULTS: Scenario =
+    Scenario { name: "mirror_loses_no_write", setup: ScenarioSetup::Guests(faults::run) };
+
+pub(super) const LIFE_CYCLE: Scenario =
+    Scenario { name: "mirror_life_cycle", setup: ScenarioSetup::Guests(life_cycle::run) };
+
+const VOLUME: &str = "shop/data";
+
+/// Time limit for a recovery with up to two boots. Three emulated kernels share the cores with other scenarios.
+const RECOVERS_WITHIN: Duration = Duration::from_secs(240);
+
+/// Three nodes, and a client of the service with two volumes that runs on one of them.
+struct Shop {
+    guests: Vec<Guest>,
+    ledger: Ledger,
+}
+
+/// The indexes of a mirror's nodes.
+#[derive(Debug, Clone, Copy)]
+struct Roles {
+    primary: usize,
+    secondary: usize,
+}
+
+impl Shop {
+    fn new(guests: Vec<Guest>) -> Self {
+        let ledger = Ledger::start(guests.iter().map(Guest::address));
+        Self { guests, ledger }
+    }
+
+    /// Returns a command line for a node that is on.
+    fn mill(&self) -> Result<&Mill, Failed> {
+        self.guests.iter().find(|guest| guest.is_on()).map(|guest| &guest.mill).or_fail("a node that is on")
+    }
+
+    /// `size` is that of `data`, or empty.
+    fn deploy(&self, availability: &str, size: &str) -> Result<(), Failed> {
+        let image = self.guests[0].image("hello:v1");
+        let config = format!(
+            r#"project "shop"
+service "db" {{
+    image "{image}"
+    command "ledger"
+    network "host"
+    availability "{availability}"
+    volume "data" path="/data" {size}
+    volume "wal" path="/wal" size="32M"
+    stop drain="0s"
+}}"#
+        );
+        let file = self.mill()?.home().join("mill.kdl");
+        fs::write(&file, config).or_fail("a config file")?;
+        self.mill()?.ok(&["deploy", "-f", text(&file)?]).map(drop)
+    }
+
+    fn volume(&self) -> Result<Value, Failed> {
+        let all = self.mill()?.json(&["volume", "list"])?;
+        all.list("")?.iter().find(|volume| volume["name"] == "data").cloned().or_fail("the volume")
+    }
+
+    /// Returns the index of the node that takes writes and has all earlier ones.
+    fn serves(&self) -> Result<usize, Failed> {
+        let address = self.ledger.check(RECOVERS_WITHIN)?;
+        self.guests.iter().position(|guest| guest.address() == address).or_fail("a guest")
+    }
+
+    /// Boots the nodes that are off, and waits until the project would survive the next failure.
+    fn recover(&mut self) -> Result<Roles, Failed> {
+        self.guests.iter_mut().try_for_each(Guest::power_on)?;
+        self.serves()?;
+        let roles = until("the mirror is in sync", RECOVERS_WITHIN, || {
+            for guest in &self.guests {
+                guest.shell("test -S /run/mill/mill.sock")?;
+            }
+            let volume = self.volume()?;
+            let verdicts = self.mill()?.json(&["status", "--availability"])?;
+            if volume["mirror"]["in_sync"] != true || verdicts[0]["outcome"] != "survives" {
+                return Ok(PollResult::No(format!("{volume} {verdicts}")));
+            }
+            let roles = Roles {
+                primary: self.index_of(&volume["node"])?,
+                secondary: self.index_of(&volume["mirror"]["node"])?,
+            };
+            // The state doesn't show at once that a node has rebooted.
+            self.guests[roles.secondary]
+                .shell("test $(grep -c 'Secondary/Primary ds:UpToDate/UpToDate' /proc/drbd) = 2")?;
+            Ok(PollResult::Yes(roles))
+        })?;
+        self.serves()?;
+        Ok(roles)
+    }
+
+    fn index_of(&self, name: &Value) -> Result<usize, Failed> {
+        self.guests.iter().position(|guest| *name == guest.name()).or_fail(name)
+    }
+}
