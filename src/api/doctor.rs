@@ -126,6 +126,8 @@ pub enum Check {
     Firewall,
     /// Requirements of private mode.
     PrivateMode,
+    /// Requirements of mirrored volumes.
+    Mirrors,
     /// Connections of containers in private mode through the node.
     ContainerPaths,
     /// Other nodes that this one, or each other, can't reach.
@@ -144,7 +146,7 @@ pub enum Check {
 }
 
 mill_model::every!(
-    Check: Settings, Root, Kernel, Containerd, Runc, Cgroups, Overlayfs, Volumes, Disk, ContainerdSocket, ApiPort, MappedPorts, PortPool, Units, PlaneUnit, Watchdog, OpenFiles, Swap, Clock, MeshPort, Firewall, PrivateMode, ContainerPaths, Nodes, Quorum, Certificates, Backups, WebPorts, AbstractSockets, Daemon
+    Check: Settings, Root, Kernel, Containerd, Runc, Cgroups, Overlayfs, Volumes, Disk, ContainerdSocket, ApiPort, MappedPorts, PortPool, Units, PlaneUnit, Watchdog, OpenFiles, Swap, Clock, MeshPort, Firewall, PrivateMode, Mirrors, ContainerPaths, Nodes, Quorum, Certificates, Backups, WebPorts, AbstractSockets, Daemon
 );
 
 impl Check {
@@ -174,6 +176,7 @@ impl Check {
             Self::Nodes => "nodes",
             Self::Firewall => "firewall",
             Self::PrivateMode => "private mode",
+            Self::Mirrors => "mirrors",
             Self::ContainerPaths => "container paths",
             Self::Quorum => "quorum",
             Self::Certificates => "certificates",
@@ -236,6 +239,7 @@ impl Check {
             Self::PrivateMode => {
                 "Compose services run in private mode, in which each container has its own network"
             }
+            Self::Mirrors => "`availability: high` sends each write of a volume to a second node",
             Self::ContainerPaths => "a firewall drops the connections of containers in private mode",
             Self::Backups => "data without a backup is lost with its node's disk",
             Self::WebPorts => "all routes are served on ports 80 and 443; other nodes still serve them",
@@ -298,6 +302,9 @@ impl Check {
             }
             Self::PrivateMode => {
                 "use Linux 5.15 or later and install nftables, or write `x-mill: {network: mapped}` in Compose files"
+            }
+            Self::Mirrors => {
+                "use a kernel with DRBD 8.4, device-mapper and WireGuard, and restart the daemon"
             }
             Self::ContainerPaths => {
                 "add the rule that `mill doctor` prints; Mill adds its own only to iptables, ufw and firewalld"

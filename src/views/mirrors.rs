@@ -14,7 +14,8 @@ use crate::View;
 use crate::warnings::Warning;
 
 /// Says how a node gets what a mirror needs.
-pub const INSTALL_DRBD: &str = "Debian's kernels have DRBD; on Ubuntu, install `linux-modules-extra-$(uname -r)`, and restart the daemon";
+pub const INSTALL_DRBD: &str =
+    "`mill doctor` on each node names what it lacks; restart the daemon after the fix";
 
 /// Returns `None` for a volume that has no mirror, and needs none.
 pub fn status(view: &View<'_>, id: &VolumeId) -> Option<MirrorStatus> {

@@ -27,7 +27,7 @@ pub use fake::{FakeScratch, FakeVolumes};
 pub use loopback::LoopScratch;
 pub use mapped_image::is_snapshot_intact;
 pub use mill_model::volume::{Disk, NewCopy};
-pub use mirror::{MirroredCopies, supports_mirrors};
+pub use mirror::{MirrorObstacle, MirroredCopies, check_mirror_support};
 pub use persistent::LocalVolumes;
 pub use replaced::{ReplacedCopies, ReplacedCopy};
 pub use standby::{StandbyCopies, StandbyCopy};

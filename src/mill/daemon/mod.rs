@@ -224,7 +224,7 @@ fn arguments(
         offer: NodeOffer {
             mounts: config.mounts.clone(),
             used_networks: used_networks(config),
-            mirrors: mill_drivers::volumes::supports_mirrors(),
+            mirrors: mill_drivers::volumes::check_mirror_support().is_ok(),
             ..NodeOffer::default()
         },
         version: crate::VERSION.to_owned(),

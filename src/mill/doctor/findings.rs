@@ -10,7 +10,7 @@ use mill_drivers::sockets::Listener;
 use mill_model::{Bytes, mesh};
 
 use super::host::{Answers, Cgroups, Host};
-use super::{abstracts, firewall, private_mode, units, upkeep};
+use super::{abstracts, firewall, mirrors, private_mode, units, upkeep};
 
 /// The first with `PIDFD_NONBLOCK`, by which Mill waits for its own containerd. Containers need `openat2` (5.6).
 const KERNEL_MIN: (u64, u64) = (5, 10);
@@ -53,6 +53,7 @@ pub(super) fn judge(host: &Host) -> Vec<Finding> {
         host.iptables.as_ref().and_then(|rules| firewall::judge_iptables(rules, does_without_mesh));
     findings.push(iptables.unwrap_or_else(|| firewall::judge(host.firewall, does_without_mesh)));
     findings.push(private_mode::judge(host));
+    findings.push(mirrors::judge(host.mirrors));
     findings.push(web_ports(&host.web_ports));
     findings.push(abstracts::judge(&host.abstracts));
     findings
@@ -331,6 +332,7 @@ pub(super) mod tests {
             swap: upkeep::Swap::None,
             clock: Some(true),
             abstracts: ReachableSockets::Kept,
+            mirrors: mirrors::Mirrors::Available,
         }
     }
 
@@ -370,6 +372,7 @@ pub(super) mod tests {
                 name: "@agent".into(),
                 process: Some(SocketHolder { pid: 79, name: "agentd".into(), container: None }),
             }])),
+            mirrors: mirrors::Mirrors::InUserspace,
         }
     }
 
@@ -379,12 +382,9 @@ pub(super) mod tests {
             Level::Warn => 'w',
             Level::Fail => 'F',
         };
-        // That check repeats the results of others.
-        judge(host)
-            .iter()
-            .filter(|finding| finding.check != Check::PrivateMode.as_str())
-            .map(letter)
-            .collect()
+        // The first repeats the results of others, and the golden file has the second.
+        let left_out = [Check::PrivateMode, Check::Mirrors].map(Check::as_str);
+        judge(host).iter().filter(|finding| !left_out.contains(&finding.check.as_str())).map(letter).collect()
     }
 
     #[test]

@@ -20,6 +20,7 @@ use tokio::process::Command;
 use super::Node;
 use super::abstracts::{self, ReachableSockets};
 use super::firewall::{self, Firewall};
+use super::mirrors::{self, Mirrors};
 use super::private_mode::{self, PrivateMode};
 use super::units::{self, Units};
 use super::upkeep::{self, Swap};
@@ -70,6 +71,7 @@ pub(super) struct Host {
     pub(super) clock: Option<bool>,
     /// Abstract Unix sockets that containers can reach.
     pub(super) abstracts: ReachableSockets,
+    pub(super) mirrors: Mirrors,
 }
 
 /// Time that containerd has to tell its version, which takes it milliseconds.
@@ -141,6 +143,7 @@ pub(super) async fn look(node: &Node) -> Host {
         swap: upkeep::look_at_swap(),
         clock: upkeep::is_clock_kept().await,
         abstracts: abstracts::look(&node.cgroup_parent).await,
+        mirrors: mirrors::look(),
         kernel,
     }
 }

@@ -4,6 +4,7 @@ mod abstracts;
 mod findings;
 mod firewall;
 mod host;
+mod mirrors;
 mod private_mode;
 mod units;
 mod upkeep;

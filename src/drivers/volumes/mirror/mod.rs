@@ -61,9 +61,29 @@ pub trait MirroredCopies {
     async fn dissolve_copy(&self, volume: &VolumeId) -> Result<(), VolumeError>;
 }
 
-/// Returns true if this machine's kernel has what a mirror needs.
-pub fn supports_mirrors() -> bool {
-    Drbd::is_available() && mapped_image::is_supported()
+/// A reason why this machine's kernel can't run a mirror.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MirrorObstacle {
+    NoDrbd,
+    NoDeviceMapper,
+    /// On Linux 6.12, DRBD logs a warning when a primary continues alone. The loss of the secondary would crash the primary too.
+    PanicOnWarn,
+}
+
+/// Checks that this machine's kernel has what a mirror needs.
+///
+/// # Errors
+/// The first obstacle.
+pub fn check_mirror_support() -> Result<(), MirrorObstacle> {
+    if !Drbd::is_available() {
+        Err(MirrorObstacle::NoDrbd)
+    } else if !mapped_image::is_supported() {
+        Err(MirrorObstacle::NoDeviceMapper)
+    } else if std::fs::read_to_string("/proc/sys/kernel/panic_on_warn").is_ok_and(|it| it.trim() != "0") {
+        Err(MirrorObstacle::PanicOnWarn)
+    } else {
+        Ok(())
+    }
 }
 
 /// Returns the device through which the image at a volume's directory must be mounted. `None` if it isn't mirrored.
