@@ -11,6 +11,10 @@ is_installed() {
     dpkg-query --status "$1" 2>/dev/null | grep -q '^Status: .* ok installed$'
 }
 
+is_available() {
+    apt-cache show "$1" 2>/dev/null | grep -qxF "Package: $1"
+}
+
 # A binary that can't start, or that refuses the machine's settings, would take the data plane down.
 try_binary() {
     # The code 126 means that /var/tmp forbids programs.
@@ -42,12 +46,28 @@ install_deb() {
     dpkg --configure --pending --force-confold || true
     # A new machine has no package lists. If one source fails, the others may have the dependencies.
     patient_apt update -q || true
+    is_installed mill || install_drbd || true
     # The package only recommends nftables, and many server images leave out recommended packages.
     command -v nft >/dev/null || set -- nftables
     ! apt_install "$@" || return 0
     apt-cache show containerd containerd.io 2>/dev/null | grep -q . ||
         fail "apt finds no containerd: check the mirror, or add Docker's repository, https://docs.docker.com/engine/install/"
     return 1
+}
+
+# Ubuntu's kernels for virtual machines have DRBD, which mirrors need, in a further package. A deploy names the remedy if this fails.
+install_drbd() {
+    ! modprobe --dry-run --quiet drbd || return 0
+    kernel=$(uname -r)
+    is_available "linux-modules-extra-$kernel" || return 0
+    set -- "linux-modules-extra-$kernel"
+    # Without one of these metapackages, the next kernel would lack the module again.
+    virtual=$(dpkg-query --show --showformat '${db:Status-Status} ${Package}\n' 'linux-image-virtual*' 2>/dev/null |
+        sed -n 's/^installed linux-image-/linux-image-extra-/p')
+    for name in $virtual "linux-modules-extra-${kernel#*-*-}"; do
+        ! is_available "$name" || set -- "$@" "$name"
+    done
+    patient_apt install -y -q --no-remove --no-install-recommends "$@"
 }
 
 # `mill debug` and `mill compose top` need a static BusyBox. Its package would replace the one that the initramfs is made with,
