@@ -32,6 +32,9 @@ pub(super) async fn execute(volumes: &dyn Volumes, operation: MirrorOperation) -
         MirrorOperation::Receive(copies, connection) => {
             run_all(copies.iter().map(|it| volumes.receive_copy(it, *connection)).collect()).await
         }
+        MirrorOperation::Compare(ids) => {
+            run_all(ids.iter().map(|id| volumes.compare_copy(id)).collect()).await
+        }
         MirrorOperation::Release(ids) => {
             run_all(ids.iter().map(|id| volumes.release_copy(id)).collect()).await
         }

@@ -10,7 +10,7 @@ use crate::harness::{Context as _, Failed, PollResult, until};
 
 type Sequence = fn(&mut Shop, Roles) -> Result<(), Failed>;
 
-const SEQUENCES: [(&str, Sequence); 7] = [
+const SEQUENCES: [(&str, Sequence); 8] = [
     ("the primary loses power", primary_loses_power),
     ("the secondary's disk fails unreported, and both lose power", secondary_fails_before_a_blackout),
     ("the primary is cut off while its clients wait", primary_is_cut_off),
@@ -21,6 +21,7 @@ const SEQUENCES: [(&str, Sequence); 7] = [
         secondary_fails_before_the_primary,
     ),
     ("each node is restored from a snapshot", both_are_restored),
+    ("the secondary's disk returns wrong data", secondary_is_damaged),
 ];
 
 pub(super) fn run(guests: Vec<Guest>) -> Result<(), Failed> {
@@ -115,6 +116,22 @@ fn both_are_restored(shop: &mut Shop, roles: Roles) -> Result<(), Failed> {
     shop.guests[roles.primary].restore_snapshot()?;
     shop.guests[roles.primary].power_on()?;
     is_served_by(shop, roles.secondary)
+}
+
+/// Damages a part of the image that has no data yet, and turns the clock to the weekly comparison.
+fn secondary_is_damaged(shop: &mut Shop, roles: Roles) -> Result<(), Failed> {
+    let (primary, secondary) = (&shop.guests[roles.primary], &shop.guests[roles.secondary]);
+    let image = "/var/lib/mill/volumes/shop/data.img";
+    secondary
+        .shell(&format!("dd if=/dev/urandom of={image} bs=1M seek=30 count=1 oflag=direct conv=notrunc"))?;
+    secondary.shell("date --set '7 days'")?;
+    let checksum = format!("dd if={image} bs=1M skip=30 count=1 iflag=direct status=none | sha256sum");
+    let original = primary.shell(&checksum)?;
+    until("the secondary has the primary's blocks again", RECOVERS_WITHIN, || {
+        let found = secondary.shell(&checksum)?;
+        Ok(PollResult::at(found == original, found))
+    })?;
+    secondary.shell("date --set '7 days ago'").map(drop)
 }
 
 /// Fails a disk while both daemons are stopped, so that DRBD alone continues on the other disk.

@@ -3,6 +3,7 @@
 mod decision;
 #[cfg(test)]
 mod model;
+mod schedule;
 mod side;
 mod sizing;
 mod stray;
@@ -42,6 +43,8 @@ pub enum MirrorOperation {
     Connect(Vec<MirrorCopy>, MirrorConnection),
     /// Prepares the secondary's copies to be overwritten, and connects them, once in each epoch.
     Receive(Vec<MirrorCopy>, MirrorConnection),
+    /// Begins to compare the secondary's copies with the primary's. If they differ, the primary then sees a failed peer.
+    Compare(Vec<VolumeId>),
     /// Unmounts the volumes, so that the secondary takes over at once.
     Release(Vec<VolumeId>),
     /// Kills the volumes' containers, fails their writes, and removes the devices.
@@ -125,7 +128,7 @@ impl MirrorOperation {
             | Self::Serve(copies)
             | Self::Connect(copies, _)
             | Self::Receive(copies, _) => copies.iter().map(|copy| copy.volume.to_string()).collect(),
-            Self::Release(ids) | Self::Stop(ids) | Self::Measure(ids) => {
+            Self::Compare(ids) | Self::Release(ids) | Self::Stop(ids) | Self::Measure(ids) => {
                 ids.iter().map(ToString::to_string).collect()
             }
             Self::Dissolve(id) => vec![id.to_string()],
@@ -139,6 +142,7 @@ impl MirrorOperation {
             Self::Close(..) => "disconnecting",
             Self::Serve(_) => "continuing alone",
             Self::Connect(..) | Self::Receive(..) => "connecting",
+            Self::Compare(_) => "comparing the copies",
             Self::Release(_) => "handing over",
             Self::Stop(_) => "stopping the devices",
             Self::Dissolve(_) => "removing the mirror",

@@ -10,6 +10,7 @@ use mill_model::{NodeId, Phase, VolumeId};
 
 use super::MirrorOperation;
 use super::decision::{Action, Facts, Memory, Obstacle, decide};
+use super::schedule::Schedule;
 use crate::context::Context;
 use crate::operation::{ErrorKind, Operation, OperationError, Reply};
 use crate::runner::{Next, Procedure, Recovery};
@@ -42,6 +43,7 @@ pub(super) struct Side {
     failure: Option<String>,
     /// True from a connection that has timed out until one works.
     cannot_connect: bool,
+    comparisons: Schedule,
 }
 
 enum Step {
@@ -73,7 +75,7 @@ struct Observation {
 }
 
 impl Side {
-    pub(super) const fn new(id: MirrorId) -> Self {
+    pub(super) fn new(id: MirrorId) -> Self {
         Self {
             id,
             step: Step::CatchUp,
@@ -82,6 +84,7 @@ impl Side {
             down_since: None,
             failure: None,
             cannot_connect: false,
+            comparisons: Schedule::default(),
         }
     }
 
@@ -123,6 +126,12 @@ impl Side {
             Action::Close if !seen.has_leader => self.catch_up(),
             Action::Connect if has_leftovers(context, mirror) => {
                 self.rest(context, mirror, states, Action::Wait)
+            }
+            Action::Wait
+                if may_compare(context, mirror, states) && self.comparisons.take_due(context.now) =>
+            {
+                self.step = Step::Acting(action, mirror.pair.epoch);
+                Next::Run(Operation::Mirror(MirrorOperation::Compare(mirror.volume_ids().collect())))
             }
             _ => match operation_for(context, mirror, seen, action) {
                 Some(operation) => {
@@ -283,6 +292,13 @@ impl Procedure for Side {
         let limit = if self.has_caught_up { RETRY_WITHIN } else { INSPECTION_INTERVAL };
         INSPECTION_INTERVAL.saturating_mul(failures).min(limit)
     }
+}
+
+/// Only the secondary begins a comparison. DRBD first waits for the node's own writes, and on a primary that has just lost its peer,
+/// those end only after a command that this one would hold up (`drbd_adm_start_ov`).
+fn may_compare(context: &Context<'_>, mirror: &Mirror, states: &[CopyState]) -> bool {
+    let is_connected = |it: &CopyState| it.device.is_some_and(|it| matches!(it.link, Link::Connected { .. }));
+    mirror.is_in_sync() && mirror.pair.primary != context.node && states.iter().all(is_connected)
 }
 
 /// Returns `None` for an action that only waits.

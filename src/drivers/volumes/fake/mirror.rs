@@ -49,6 +49,10 @@ impl MirroredCopies for FakeVolumes {
         Err(unsupported())
     }
 
+    async fn compare_copy(&self, _: &VolumeId) -> Result<(), VolumeError> {
+        Err(unsupported())
+    }
+
     async fn release_copy(&self, _: &VolumeId) -> Result<(), VolumeError> {
         Err(unsupported())
     }

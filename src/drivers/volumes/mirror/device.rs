@@ -67,6 +67,9 @@ impl MirrorDevice {
     /// Ends the connection. A secondary's image is then written to disk, or else counts as failed.
     pub(in crate::volumes) fn close(&self) -> io::Result<()> {
         let Some((drbd, resource)) = self.find()? else { return Ok(()) };
+        if resource.has_differences {
+            warn!(image = %self.image.display(), size = %resource.out_of_sync, "a mirror's copies differ");
+        }
         drbd.disconnect(&resource)?;
         if let Some(minor) = resource.minor.filter(|_| !resource.state.is_primary)
             && let Err(error) = File::open(&self.image).and_then(|image| image.sync_all())
@@ -142,6 +145,11 @@ impl MirrorDevice {
         let own = SocketAddr::new(connection.own_address, copy.port);
         let peer = SocketAddr::new(connection.peer_address, copy.port);
         drbd.connect(&resource, own, peer, &secret(copy, connection))
+    }
+
+    pub(in crate::volumes) fn compare(&self) -> io::Result<()> {
+        let (drbd, resource) = self.find()?.ok_or(io::ErrorKind::NotFound)?;
+        drbd.verify(resource.minor.ok_or(io::ErrorKind::NotFound)?)
     }
 
     /// Writes the cached changes through the device, unmounts the volume, and makes the device secondary.

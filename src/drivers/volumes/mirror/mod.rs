@@ -51,6 +51,9 @@ pub trait MirroredCopies {
     /// The same for a secondary copy, which it creates if necessary.
     async fn receive_copy(&self, copy: &MirrorCopy, connection: MirrorConnection) -> Result<(), VolumeError>;
 
+    /// Begins to compare a connected secondary copy with its peer.
+    async fn compare_copy(&self, volume: &VolumeId) -> Result<(), VolumeError>;
+
     /// Writes a volume's cached changes, unmounts it, and makes its copy secondary. It stays connected.
     async fn release_copy(&self, volume: &VolumeId) -> Result<(), VolumeError>;
 

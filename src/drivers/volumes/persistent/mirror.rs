@@ -157,6 +157,10 @@ impl MirroredCopies for LocalVolumes {
         self.change_mirror(&copy.volume, |volume| receive(volume, copy.clone(), connection)).await
     }
 
+    async fn compare_copy(&self, id: &VolumeId) -> Result<(), VolumeError> {
+        self.volume(id).on_mirror("compare", |device, _| device.compare()).await
+    }
+
     async fn release_copy(&self, id: &VolumeId) -> Result<(), VolumeError> {
         let volume = self.volume(id);
         let point = volume.point.clone();

@@ -39,6 +39,7 @@ const DISCONNECT: u8 = 11;
 const ATTACH: u8 = 12;
 const PRIMARY: u8 = 14;
 const SECONDARY: u8 = 15;
+const START_VERIFY: u8 = 17;
 const DETACH: u8 = 18;
 const RESUME_IO: u8 = 24;
 const DOWN: u8 = 27;
@@ -50,12 +51,16 @@ const DISK: u16 = 3;
 const NET: u16 = 5;
 const ROLE: u16 = 6;
 const STATE: u16 = 8;
+const VERIFY_OPTIONS: u16 = 9;
 const DISCONNECT_OPTIONS: u16 = 12;
 const DETACH_OPTIONS: u16 = 13;
 
 /// The only attribute of [`REPLY`], and that of the groups of options.
 const TEXT: u16 = 1;
 const FORCE: u16 = 1;
+
+/// An attribute of [`VERIFY_OPTIONS`].
+const FIRST_SECTOR: u16 = 1;
 
 /// Attributes of [`CONTEXT`].
 const VOLUME: u16 = 1;
@@ -88,6 +93,7 @@ const DISK_SETTINGS: [(u16, u32); 5] = [
 /// Attributes of [`NET`].
 const SECRET: u16 = 1;
 const SECRET_ALGORITHM: u16 = 2;
+const VERIFY_ALGORITHM: u16 = 4;
 const CHECKSUM_ALGORITHM: u16 = 5;
 
 /// A silent peer counts as lost after at most 6 s, and one whose disk hangs after 9 s.
@@ -206,6 +212,7 @@ impl Drbd {
             with_numbers(net, &NET_SETTINGS)
                 .with(SECRET, secret.as_bytes_with_nul())
                 .with(SECRET_ALGORITHM, b"sha256\0")
+                .with(VERIFY_ALGORITHM, b"sha256\0")
                 .with(CHECKSUM_ALGORITHM, b"sha256\0")
         };
         send("connect", self.request(CONNECT, NO_DEVICE).nest(CONTEXT, context).nest(NET, net))
@@ -222,6 +229,12 @@ impl Drbd {
             return Ok(());
         }
         sent
+    }
+
+    /// Begins to compare all blocks with the peer's. Both sides then count those that differ as out of sync.
+    pub(in crate::volumes) fn verify(self, minor: u32) -> io::Result<()> {
+        let whole = |options: Request| options.with(FIRST_SECTOR, &0_u64.to_ne_bytes());
+        send("verify", self.request(START_VERIFY, minor).nest(VERIFY_OPTIONS, whole))
     }
 
     /// Makes an unconnected device primary, whatever DRBD knows of its data.

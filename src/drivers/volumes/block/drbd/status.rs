@@ -18,6 +18,7 @@ const BLOCKS_OUT_OF_SYNC: u16 = 10;
 const ROLE_PRIMARY: u32 = 1;
 const STANDALONE: u32 = 0;
 const CONNECTED: u32 = 10;
+const VERIFYING: [u32; 2] = [18, 19];
 const DISKLESS: u32 = 0;
 const FAILED: u32 = 2;
 const UP_TO_DATE: u32 = 8;
@@ -33,6 +34,8 @@ pub(in crate::volumes) struct Resource {
     pub(in crate::volumes) state: DeviceState,
     pub(in crate::volumes) size: Bytes,
     pub(in crate::volumes) out_of_sync: Bytes,
+    /// True if DRBD calls the connected peer up to date, but knows of blocks that differ.
+    pub(in crate::volumes) has_differences: bool,
     /// As [`metadata::is_ahead`]. `None` if it has no disk.
     pub(in crate::volumes) is_ahead: Option<bool>,
     /// The two ends of its connection, as the kernel has them. `None` if that is closed.
@@ -51,13 +54,16 @@ impl Resource {
             .and_then(<[u8]>::first_chunk)
             .map_or(0, |it| u32::from_ne_bytes(*it));
         let out_of_sync = Bytes(number(BLOCKS_OUT_OF_SYNC).saturating_mul(metadata::BLOCK_BYTES.into()));
+        let has_differences =
+            out_of_sync > Bytes(0) && connection(bits) == CONNECTED && peer_disk(bits) == DiskState::Complete;
         let addresses = attribute(context, OWN_ADDRESS).zip(attribute(context, PEER_ADDRESS));
         Some(Self {
             name: text(attribute(context, RESOURCE_NAME)?),
             minor: (minor != NO_DEVICE).then_some(minor),
-            state: device_state(bits, out_of_sync),
+            state: device_state(bits, has_differences),
             size: Bytes(number(CAPACITY).saturating_mul(super::super::SECTOR_BYTES)),
             out_of_sync,
+            has_differences,
             is_ahead: attribute(state, IDENTIFIERS).map(metadata::has_bitmap_identifier),
             addresses: addresses.map(|(own, peer)| (own.to_vec(), peer.to_vec())),
         })
@@ -68,26 +74,37 @@ pub(super) fn text(value: &[u8]) -> String {
     CStr::from_bytes_until_nul(value).map_or(value, CStr::to_bytes).escape_ascii().to_string()
 }
 
-fn device_state(bits: u32, out_of_sync: Bytes) -> DeviceState {
-    let field = |shift: u32, width: u32| bits >> shift & ((1 << width) - 1);
-    let is_primary = field(0, 2) == ROLE_PRIMARY;
-    let connection = field(4, 5);
-    let peer_disk = match disk_state(field(13, 4)) {
-        DiskState::Complete if is_primary && connection > CONNECTED => DiskState::Incomplete,
-        // DRBD calls a peer up to date whose identifiers match, even if it knows of blocks that differ.
-        DiskState::Complete if is_primary && out_of_sync > Bytes(0) => DiskState::Failed,
+fn device_state(bits: u32, has_differences: bool) -> DeviceState {
+    let is_primary = field(bits, 0, 2) == ROLE_PRIMARY;
+    let connection = connection(bits);
+    let is_copying = connection > CONNECTED && !VERIFYING.contains(&connection);
+    let peer_disk = match peer_disk(bits) {
+        DiskState::Complete if is_primary && is_copying => DiskState::Incomplete,
+        DiskState::Complete if is_primary && has_differences => DiskState::Failed,
         state => state,
     };
     DeviceState {
         is_primary,
         is_frozen: bits & SUSPENDED != 0,
-        disk: disk_state(field(9, 4)),
+        disk: disk_state(field(bits, 9, 4)),
         link: match connection {
             STANDALONE => Link::Closed,
-            CONNECTED.. => Link::Connected { peer_disk, peer_is_primary: field(2, 2) == ROLE_PRIMARY },
+            CONNECTED.. => Link::Connected { peer_disk, peer_is_primary: field(bits, 2, 2) == ROLE_PRIMARY },
             _ => Link::Waiting,
         },
     }
+}
+
+const fn field(bits: u32, shift: u32, width: u32) -> u32 {
+    bits >> shift & ((1 << width) - 1)
+}
+
+const fn connection(bits: u32) -> u32 {
+    field(bits, 4, 5)
+}
+
+const fn peer_disk(bits: u32) -> DiskState {
+    disk_state(field(bits, 13, 4))
 }
 
 const fn disk_state(value: u32) -> DiskState {
