@@ -133,11 +133,7 @@ impl Guest {
                 .push_mut(Self { mill, number, folder, kernel: kernel.to_owned(), process: None, registry })
                 .power_on()?;
         }
-        for guest in &guests {
-            until("the guest's daemon answers", WITHIN, || {
-                guest.shell("test -S /run/mill/mill.sock").map(PollResult::Yes)
-            })?;
-        }
+        guests.iter().try_for_each(Self::wait_for_boot)?;
 
         let (first, others) = guests.split_first().or_fail("a guest")?;
         let join_token = first.local_json("init")?.text("/join_token")?.to_owned();
@@ -245,6 +241,34 @@ impl Guest {
         let signal = if is_paused { Signal::STOP } else { Signal::CONT };
         // The other processes of the group are traced by this one, and wait for it.
         kill_process(Pid::from_child(&process.0), signal).or_fail("a signal to the guest")
+    }
+
+    /// Drops its packets to these guests. Clients still reach it.
+    ///
+    /// # Errors
+    /// The guest doesn't answer.
+    pub fn cut_off_from(&self, guests: &[Self]) -> Result<(), Failed> {
+        for other in guests.iter().filter(|other| other.number != self.number) {
+            self.shell(&format!("ip route add blackhole {}", other.address()))?;
+        }
+        Ok(())
+    }
+
+    /// Undoes [`Self::cut_off_from`].
+    ///
+    /// # Errors
+    /// The guest doesn't answer.
+    pub fn reconnect(&self) -> Result<(), Failed> {
+        self.shell("ip route flush type blackhole").map(drop)
+    }
+
+    /// # Errors
+    /// Its daemon doesn't start.
+    pub fn wait_for_boot(&self) -> Result<(), Failed> {
+        until("the guest's daemon answers", WITHIN, || {
+            self.shell("test -S /run/mill/mill.sock").map(PollResult::Yes)
+        })
+        .map(drop)
     }
 
     /// Makes the disk of its volumes fail all I/O until the next boot.

@@ -30,6 +30,7 @@ pub mod node;
 pub mod pressure;
 pub mod processes;
 pub mod raft_log;
+pub mod random;
 pub mod registry;
 pub mod rotation;
 pub mod runner;

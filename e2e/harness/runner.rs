@@ -385,7 +385,7 @@ pub fn play(args: &[String]) -> Result<(), Failed> {
         }
         ScenarioSetup::Stock(play) => play(StockServers::start(&machine, Path::new(base))?),
         ScenarioSetup::Guest(play) => play(&mut Guest::start(&machine, Path::new(base))?),
-        ScenarioSetup::Guests(play) => play(Guest::start_cluster(&machine, Path::new(base), 3)?),
+        ScenarioSetup::Guests(play) => play(&machine, Guest::start_cluster(&machine, Path::new(base), 3)?),
         ScenarioSetup::Booted(play) => {
             play(&machine, SystemdMachine::start(Path::new(folder), Path::new(base))?, Path::new(deb))
         }

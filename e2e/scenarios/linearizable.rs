@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::thread;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use todc_utils::linearizability::WGLChecker;
@@ -19,6 +19,7 @@ use crate::harness::failed::expect;
 use crate::harness::hosts::{Host, Hosts};
 use crate::harness::json::Fields as _;
 use crate::harness::local_api::{Connection, SOCKET};
+use crate::harness::random::random;
 use crate::harness::tool::Tool;
 use crate::harness::until::let_pass;
 use crate::harness::{Context as _, Failed, Machine, processes};
@@ -192,12 +193,6 @@ fn history(requests: &[Request], register: u32) -> Vec<(usize, Action<RegisterOp
         moments.insert(end, (process, Action::Response(request.operation)));
     }
     moments.into_values().collect()
-}
-
-/// Returns a number below `limit`.
-fn random(limit: u64) -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::from(since.subsec_nanos() / 7) % limit
 }
 
 #[cfg(test)]

@@ -124,7 +124,7 @@ pub enum ScenarioSetup {
     /// A node in User-Mode Linux, whose kernel has device-mapper.
     Guest(fn(&mut Guest) -> Result<(), Failed>),
     /// A cluster of three such nodes, whose kernels also have DRBD.
-    Guests(fn(Vec<Guest>) -> Result<(), Failed>),
+    Guests(fn(&Machine, Vec<Guest>) -> Result<(), Failed>),
 }
 
 /// The scenarios of `cargo prove`. They use only the images of `e2e/apps` and the packages of the unit tests.

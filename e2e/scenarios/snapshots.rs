@@ -23,7 +23,7 @@ const VOLUME: &str = "shop/data";
 const DATA: &str = "/var/lib/mill/volumes/shop/data";
 
 /// The store has a file system of its own, so that freezing that holds an upload back.
-const STORE: &str = "/var/lib/store";
+pub(super) const STORE: &str = "/var/lib/store";
 
 /// Records how many lines both volumes have at its start, and then adds lines to both in turn.
 const WRITER: &str = "touch /data/log /notes/log; echo $(wc -l </data/log) $(wc -l </notes/log) >/data/found; \
@@ -65,7 +65,9 @@ service "app" {{
     guest.mill.ok(&["deploy", "-f", text(&file)?]).map(drop)
 }
 
+/// Replaces an earlier store.
 pub(crate) fn create_store(guest: &Guest, size: &str) -> Result<(), Failed> {
+    guest.shell(&format!("umount --lazy {STORE}; rm -rf {STORE} {STORE}.img"))?;
     guest.shell(&format!(
         "mkdir {STORE} && mkfs.ext4 -q {STORE}.img {size} && fallocate -l {size} {STORE}.img"
     ))?;

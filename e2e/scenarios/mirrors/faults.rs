@@ -1,12 +1,11 @@
 //! Plays the sequences of faults in which simpler rules for DRBD lose acknowledged writes.
 
-use std::io::{self, Write as _};
 use std::time::Instant;
 
-use super::{RECOVERS_WITHIN, Roles, Shop, VOLUME};
+use super::{RECOVERS_WITHIN, Roles, Shop, VOLUME, random_faults, say};
 use crate::harness::failed::expect;
 use crate::harness::guest::Guest;
-use crate::harness::{Context as _, Failed, PollResult, until};
+use crate::harness::{Failed, Machine, PollResult, until};
 
 type Sequence = fn(&mut Shop, Roles) -> Result<(), Failed>;
 
@@ -24,9 +23,12 @@ const SEQUENCES: [(&str, Sequence); 8] = [
     ("the secondary's disk returns wrong data", secondary_is_damaged),
 ];
 
-pub(super) fn run(guests: Vec<Guest>) -> Result<(), Failed> {
+pub(super) fn run(machine: &Machine, guests: Vec<Guest>) -> Result<(), Failed> {
     let mut shop = Shop::new(guests);
     shop.deploy("high", r#"size="32M""#)?;
+    if machine.long {
+        random_faults::run(&mut shop)?;
+    }
     let mut roles = shop.recover()?;
     for (name, sequence) in SEQUENCES {
         let begun = Instant::now();
@@ -54,16 +56,10 @@ fn secondary_fails_before_a_blackout(shop: &mut Shop, roles: Roles) -> Result<()
 }
 
 fn primary_is_cut_off(shop: &mut Shop, roles: Roles) -> Result<(), Failed> {
-    let others = shop.guests.iter().enumerate().filter(|(index, _)| *index != roles.primary);
-    let routes: Vec<String> = others.map(|(_, guest)| format!("blackhole {}", guest.address())).collect();
-    let change = |verb: &str| {
-        routes.iter().try_for_each(|route| {
-            shop.guests[roles.primary].shell(&format!("ip route {verb} {route}")).map(drop)
-        })
-    };
-    change("add")?;
+    let primary = &shop.guests[roles.primary];
+    primary.cut_off_from(&shop.guests)?;
     is_served_by(shop, roles.secondary)?;
-    change("delete")
+    primary.reconnect()
 }
 
 fn primary_loses_its_disk(shop: &mut Shop, roles: Roles) -> Result<(), Failed> {
@@ -162,8 +158,4 @@ fn advises(shop: &Shop, advice: &str) -> Result<(), Failed> {
         Ok(PollResult::at(status.out.contains(advice), status))
     })?;
     expect(shop.ledger.count() <= count + 1, "no node has served meanwhile", shop.ledger.count() - count)
-}
-
-fn say(line: &str) -> Result<(), Failed> {
-    writeln!(io::stdout(), "{line}").or_fail("the scenario's output")
 }

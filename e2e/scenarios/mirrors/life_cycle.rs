@@ -7,11 +7,11 @@ use crate::harness::guest::Guest;
 use crate::harness::json::Fields as _;
 use crate::harness::ledger::Ledger;
 use crate::harness::world::settled;
-use crate::harness::{Context as _, Failed, PollResult, until};
+use crate::harness::{Context as _, Failed, Machine, PollResult, until};
 
 const DATA: &str = "/var/lib/mill/volumes/shop/data";
 
-pub(super) fn run(guests: Vec<Guest>) -> Result<(), Failed> {
+pub(super) fn run(_: &Machine, guests: Vec<Guest>) -> Result<(), Failed> {
     let mut shop = Shop::new(guests);
     shop.deploy("normal", r#"size="32M""#)?;
     let replica = replica(&shop)?;

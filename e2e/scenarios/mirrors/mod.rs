@@ -2,8 +2,10 @@
 
 mod faults;
 mod life_cycle;
+mod random_faults;
 
 use std::fs;
+use std::io::{self, Write as _};
 use std::time::Duration;
 
 use serde_json::Value;
@@ -111,4 +113,8 @@ service "db" {{
     fn index_of(&self, name: &Value) -> Result<usize, Failed> {
         self.guests.iter().position(|guest| *name == guest.name()).or_fail(name)
     }
+}
+
+fn say(line: &str) -> Result<(), Failed> {
+    writeln!(io::stdout(), "{line}").or_fail("the scenario's output")
 }
