@@ -89,7 +89,7 @@ fn run(args: &[String], known: &[&'static [Scenario]], parallelism: Parallelism)
         let lacks_requirement = |scenario: &mut &Scenario| match scenario.setup {
             ScenarioSetup::Older(commit, _) => setup.release(commit).is_none(),
             // Its emulated machines need the cores to themselves.
-            ScenarioSetup::Stock(_) => true,
+            ScenarioSetup::Stock(..) => true,
             ScenarioSetup::Guest(_) | ScenarioSetup::Guests(_) => !cfg!(target_arch = "x86_64"),
             _ => scenario.name == NFS.name && !options.vm,
         };

@@ -1,4 +1,4 @@
-//! Writes numbers to the `ledger` program on whichever node runs it, and notes each that is acknowledged.
+//! Writes numbers to a database on whichever node runs it, and notes each that is acknowledged.
 //!
 //! Each node has a client of its own, which waits for as long as that node takes. So a deposed primary gets its chance to
 //! acknowledge a write that it can't keep.
@@ -10,10 +10,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread;
 use std::time::Duration;
 
+use super::postgres::Session;
 use super::until::let_pass;
 use super::{Failed, PollResult, until};
-
-const PORT: u16 = 7100;
 
 /// Pause between two writes. The guests' kernels share two cores.
 const WRITE_INTERVAL: Duration = Duration::from_millis(100);
@@ -24,6 +23,18 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(40);
 
 /// Writes that show that a node serves, and isn't only finishing one.
 const WRITES_MIN: usize = 5;
+
+#[derive(Debug, Clone, Copy)]
+pub enum Database {
+    /// The program `ledger` of `e2e/apps`.
+    Program,
+    Postgres,
+}
+
+enum Client {
+    Program(BufReader<TcpStream>),
+    Postgres(Session),
+}
 
 /// Its clients end when this value is dropped.
 pub struct Ledger(Arc<Mutex<Book>>);
@@ -41,14 +52,14 @@ struct Book {
 }
 
 impl Ledger {
-    pub fn start(nodes: impl Iterator<Item = Ipv4Addr>) -> Self {
+    pub fn start(database: Database, nodes: impl Iterator<Item = Ipv4Addr>) -> Self {
         let book = Arc::default();
         for node in nodes {
             let book = Arc::downgrade(&book);
             thread::spawn(move || {
                 while book.strong_count() > 0 {
-                    // Most of the time, another node has the program.
-                    let _ = write_to(node, &book);
+                    // Most of the time, another node has the database.
+                    let _ = write_to(database, node, &book);
                     let_pass(RECONNECT_AFTER);
                 }
             });
@@ -89,15 +100,8 @@ fn lock(book: &Mutex<Book>) -> MutexGuard<'_, Book> {
 }
 
 /// Compares the node's numbers with the book after the first write of each connection and of each round.
-fn write_to(node: Ipv4Addr, book: &Weak<Mutex<Book>>) -> io::Result<()> {
-    let connection = TcpStream::connect_timeout(&(node, PORT).into(), RECONNECT_AFTER)?;
-    connection.set_read_timeout(Some(ANSWER_WITHIN))?;
-    let mut answers = BufReader::new(&connection).lines();
-    let mut ask = |request: &str| {
-        (&connection).write_all(format!("{request}\n").as_bytes())?;
-        answers.next().unwrap_or_else(|| Err(io::ErrorKind::UnexpectedEof.into()))
-    };
-
+fn write_to(database: Database, node: Ipv4Addr, book: &Weak<Mutex<Book>>) -> io::Result<()> {
+    let mut client = Client::connect(database, node)?;
     let mut compared_round = None;
     while let Some(book) = book.upgrade() {
         let (number, round, earlier) = {
@@ -105,13 +109,11 @@ fn write_to(node: Ipv4Addr, book: &Weak<Mutex<Book>>) -> io::Result<()> {
             book.next += 1;
             (book.next, book.round, book.acknowledged.len())
         };
-        if ask(&number.to_string())? != "ok" {
-            return Err(io::ErrorKind::InvalidData.into());
-        }
+        client.write(number)?;
         lock(&book).acknowledged.push((number, node));
 
         if compared_round != Some(round) {
-            let found: BTreeSet<u64> = ask("list")?.split(' ').flat_map(str::parse).collect();
+            let found = client.list()?;
             let mut book = lock(&book);
             let lost: Vec<_> =
                 book.acknowledged.iter().take(earlier).filter(|(it, _)| !found.contains(it)).collect();
@@ -124,4 +126,46 @@ fn write_to(node: Ipv4Addr, book: &Weak<Mutex<Book>>) -> io::Result<()> {
         let_pass(WRITE_INTERVAL);
     }
     Ok(())
+}
+
+impl Client {
+    fn connect(database: Database, node: Ipv4Addr) -> io::Result<Self> {
+        let connect = |port: u16| {
+            let connection = TcpStream::connect_timeout(&(node, port).into(), RECONNECT_AFTER)?;
+            connection.set_read_timeout(Some(ANSWER_WITHIN)).map(|()| connection)
+        };
+        Ok(match database {
+            Database::Program => Self::Program(BufReader::new(connect(7100)?)),
+            Database::Postgres => {
+                let mut session = Session::open(connect(5432)?)?;
+                session.query("CREATE TABLE IF NOT EXISTS ledger (number bigint PRIMARY KEY)")?;
+                Self::Postgres(session)
+            }
+        })
+    }
+
+    fn write(&mut self, number: u64) -> io::Result<()> {
+        match self {
+            Self::Program(connection) => {
+                let is_done = ask(connection, &number.to_string())? == "ok";
+                is_done.then_some(()).ok_or_else(|| io::ErrorKind::InvalidData.into())
+            }
+            Self::Postgres(session) => {
+                session.query(&format!("INSERT INTO ledger VALUES ({number})")).map(drop)
+            }
+        }
+    }
+
+    fn list(&mut self) -> io::Result<BTreeSet<u64>> {
+        let numbers = match self {
+            Self::Program(connection) => ask(connection, "list")?,
+            Self::Postgres(session) => session.query("SELECT number FROM ledger")?.join(" "),
+        };
+        Ok(numbers.split(' ').flat_map(str::parse).collect())
+    }
+}
+
+fn ask(connection: &mut BufReader<TcpStream>, request: &str) -> io::Result<String> {
+    connection.get_mut().write_all(format!("{request}\n").as_bytes())?;
+    connection.lines().next().unwrap_or_else(|| Err(io::ErrorKind::UnexpectedEof.into()))
 }

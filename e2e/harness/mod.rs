@@ -27,6 +27,7 @@ pub mod local_api;
 pub mod name_server;
 pub mod namespaces;
 pub mod node;
+pub mod postgres;
 pub mod pressure;
 pub mod processes;
 pub mod raft_log;

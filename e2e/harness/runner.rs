@@ -151,8 +151,12 @@ pub fn run(
         scenarios.iter().any(|scenario| matches!(scenario.setup, ScenarioSetup::Application(_)));
     let applications =
         if needs_applications { prepare_applications(setup, &storage)? } else { PathBuf::new() };
-    let needs_stock = scenarios.iter().any(|scenario| matches!(scenario.setup, ScenarioSetup::Stock(_)));
-    let stock = if needs_stock { stock::prepare(&setup.folder)? } else { PathBuf::new() };
+    let mut stock = PathBuf::new();
+    for scenario in scenarios {
+        if let ScenarioSetup::Stock(servers, _) = scenario.setup {
+            stock = stock::prepare(&setup.folder, servers)?;
+        }
+    }
     let needs_guest = scenarios
         .iter()
         .any(|scenario| matches!(scenario.setup, ScenarioSetup::Guest(_) | ScenarioSetup::Guests(_)));
@@ -325,7 +329,7 @@ fn run_one(setup: &Setup, scenario: &Scenario, folder: &Path, materials: &Materi
         text(storage)?,
         if setup.long { "long" } else { "short" }.to_owned(),
         text(match scenario.setup {
-            ScenarioSetup::Stock(_) => &materials.stock,
+            ScenarioSetup::Stock(..) => &materials.stock,
             ScenarioSetup::Guest(_) | ScenarioSetup::Guests(_) => &materials.guest_kernel,
             _ => &materials.base,
         })?,
@@ -366,7 +370,7 @@ pub fn play(args: &[String]) -> Result<(), Failed> {
         known.find(|scenario| scenario.name == name).or_fail(format_args!("no scenario `{name}`"))?;
     let mut machine =
         Machine::start(Path::new(folder), Path::new(storage), Path::new(mill), length == "long")?;
-    if !machine.long && !matches!(scenario.setup, ScenarioSetup::Stock(_)) {
+    if !machine.long && !matches!(scenario.setup, ScenarioSetup::Stock(..)) {
         thread::spawn(|| {
             let_pass(SCENARIO_TIMEOUT);
             let _ = writeln!(std::io::stderr(), "the scenario didn't finish within {SCENARIO_TIMEOUT:?}");
@@ -383,7 +387,7 @@ pub fn play(args: &[String]) -> Result<(), Failed> {
         ScenarioSetup::Servers(play) => {
             play(&machine, Servers::start(&machine, Path::new(base), 3)?, Path::new(deb))
         }
-        ScenarioSetup::Stock(play) => play(StockServers::start(&machine, Path::new(base))?),
+        ScenarioSetup::Stock(servers, play) => play(StockServers::start(&machine, Path::new(base), servers)?),
         ScenarioSetup::Guest(play) => play(&mut Guest::start(&machine, Path::new(base))?),
         ScenarioSetup::Guests(play) => play(&machine, Guest::start_cluster(&machine, Path::new(base), 3)?),
         ScenarioSetup::Booted(play) => {

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use crate::harness::guest::Guest;
 use crate::harness::servers::Servers;
-use crate::harness::stock::StockServers;
+use crate::harness::stock::{self, StockServers};
 use crate::harness::{Failed, Machine, SystemdMachine, World};
 
 mod access;
@@ -73,6 +73,7 @@ mod shop;
 pub(crate) mod snapshots;
 mod standbys;
 mod stock_debian;
+mod stock_failover;
 mod stolen;
 mod systemd;
 mod task_input;
@@ -87,7 +88,6 @@ pub(crate) mod volumes;
 pub use adoption::WHOLE_HOST as ADOPTION;
 pub use like_docker::{APPLICATIONS, ON_DOCKER, has_docker_compose};
 pub use nfs::NFS;
-pub use stock_debian::ON_STOCK_SERVERS;
 
 /// An end-to-end test of the release binary.
 #[derive(Debug)]
@@ -119,8 +119,8 @@ pub enum ScenarioSetup {
     Booted(fn(&Machine, SystemdMachine, &Path) -> Result<(), Failed>),
     /// Three machines under systemd that have sshd and no Mill, and Mill's package.
     Servers(fn(&Machine, Servers, &Path) -> Result<(), Failed>),
-    /// Virtual machines with Debian 12 and 13 that have sshd and no Mill.
-    Stock(fn(StockServers) -> Result<(), Failed>),
+    /// Virtual machines with Debian that have sshd and no Mill.
+    Stock(&'static [stock::Server], fn(StockServers) -> Result<(), Failed>),
     /// A node in User-Mode Linux, whose kernel has device-mapper.
     Guest(fn(&mut Guest) -> Result<(), Failed>),
     /// A cluster of three such nodes, whose kernels also have DRBD.
@@ -261,6 +261,9 @@ pub const FURTHER: &[Scenario] = &[
     addresses::ADDRESSES,
     neighbours::NEIGHBOURS,
 ];
+
+/// Scenarios that run only by name, because they emulate whole machines.
+pub const ON_STOCK_SERVERS: &[Scenario] = &[stock_debian::INSTALL, stock_failover::FAILOVER];
 
 /// Paths of the product, each with the scenarios that test it.
 pub const AREAS: &[(&[&str], &[Scenario])] = &[

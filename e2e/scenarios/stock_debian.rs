@@ -6,12 +6,13 @@ use super::compose::write;
 use super::{Scenario, ScenarioSetup};
 use crate::harness::failed::expect;
 use crate::harness::servers::address;
-use crate::harness::stock::{StockServers, until_output};
+use crate::harness::stock::{BOOKWORM, StockServers, TRIXIE, until_output};
 use crate::harness::{Context as _, Failed, http, images};
 
-/// Scenarios that run only by name, because they emulate whole machines.
-pub const ON_STOCK_SERVERS: &[Scenario] =
-    &[Scenario { name: "stock_debian", setup: ScenarioSetup::Stock(stock_debian) }];
+pub(super) const INSTALL: Scenario = Scenario {
+    name: "stock_debian",
+    setup: ScenarioSetup::Stock(&[("bookworm", BOOKWORM), ("trixie", TRIXIE)], stock_debian),
+};
 
 /// A service on each server, in their order.
 const SHELLS: [&str; 2] = ["on-bookworm", "on-trixie"];
@@ -45,7 +46,7 @@ fn stock_debian(mut servers: StockServers) -> Result<(), Failed> {
     paths_work(&servers).or_fail("after the reboot")?;
 
     set_note(&servers, "before the power cut")?;
-    servers.all.iter_mut().try_for_each(|server| server.cut_power())?;
+    servers.all.iter_mut().try_for_each(|server| server.cut_power().and_then(|()| server.power_on()))?;
     has_note(&servers, "before the power cut")?;
     paths_work(&servers).or_fail("after the power cut")?;
 

@@ -154,7 +154,7 @@ pub(crate) fn scenarios(house: &Workspace, names: &[&str]) -> Result<ExitCode, C
     install::packages()?;
     house.build_for_scenarios()?;
     // An emulated CPU is too slow for the partly optimized build.
-    let is_emulated = names.iter().any(|name| ["--vm", "stock_debian"].contains(name));
+    let is_emulated = names.iter().any(|name| ["--vm", "stock_debian", "stock_failover"].contains(name));
     let profile = if is_emulated {
         house.release_build().run()?;
         Profile::Release

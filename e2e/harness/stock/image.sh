@@ -21,8 +21,8 @@ chroot "$root" sh -c 'cd /srv/apt && apt-get download --quiet=2 busybox-static'
 rm -rf "$root"/var/lib/apt/lists/* "$root"/etc/apt/sources.list.d/*
 echo 'deb [trusted=yes] file:/srv/apt ./' >"$root/etc/apt/sources.list"
 
-echo "$2" >"$root/etc/hostname"
-echo "127.0.0.1 localhost $2" >"$root/etc/hosts"
+# Each server gets its own.
+rm -f "$root/etc/hostname" "$root/etc/hosts"
 : >"$root/etc/machine-id"
 echo '/dev/vda / ext4 defaults 0 1' >"$root/etc/fstab"
 chroot "$root" systemctl --quiet enable systemd-networkd

@@ -15,11 +15,21 @@ use super::tool::Tool;
 use super::until::poll;
 use super::{Context as _, Failed, Machine, PollResult};
 
-/// The releases, each with its firewall's package.
-const RELEASES: [(&str, &str); 2] = [("bookworm", "iptables"), ("trixie", "firewalld")];
+/// A server's host name, and its release of Debian.
+pub type Server = (&'static str, Release);
+
+#[derive(Debug, Clone, Copy)]
+pub struct Release {
+    name: &'static str,
+    /// The package of its firewall.
+    firewall: &'static str,
+}
+
+pub const BOOKWORM: Release = Release { name: "bookworm", firewall: "iptables" };
+pub const TRIXIE: Release = Release { name: "trixie", firewall: "firewalld" };
 
 /// It changes with `image.sh`, so that earlier images aren't used.
-const VERSION: u32 = 2;
+const VERSION: u32 = 3;
 
 /// An emulated CPU is about ten times slower.
 const WITHIN: Duration = Duration::from_secs(600);
@@ -42,10 +52,10 @@ pub struct StockServer {
 ///
 /// # Errors
 /// A package can't be fetched.
-pub fn prepare(parent: &Path) -> Result<PathBuf, Failed> {
+pub fn prepare(parent: &Path, servers: &[Server]) -> Result<PathBuf, Failed> {
     let images = parent.join(format!("stock-{VERSION}"));
-    for (release, firewall) in RELEASES {
-        let image = images.join(release);
+    for (_, release) in servers {
+        let image = images.join(release.name);
         // The script writes this file last.
         if image.join("initrd").exists() {
             continue;
@@ -57,7 +67,7 @@ pub fn prepare(parent: &Path) -> Result<PathBuf, Failed> {
         Tool::isolated()
             .args(["sh", "-c", include_str!("image.sh"), "image"])
             .args([&image])
-            .args([release, firewall])
+            .args([release.name, release.firewall])
             .run()?;
     }
     Ok(images)
@@ -77,21 +87,22 @@ pub fn until_output(wanted: &str, read: impl Fn() -> Result<String, Failed>) -> 
 impl StockServers {
     /// # Errors
     /// One doesn't come up.
-    pub fn start(machine: &Machine, images: &Path) -> Result<Self, Failed> {
+    pub fn start(machine: &Machine, images: &Path, servers: &[Server]) -> Result<Self, Failed> {
         let folder = machine.folder.join("servers");
         let registry = start_bridge(machine, &folder)?;
         Tool::new("ssh-keygen")
             .args(["-q", "-t", "ed25519", "-N", "", "-f"])
             .args([folder.join("key")])
             .run()?;
-        let roots = RELEASES.map(|(release, _)| images.join(release).join("root"));
-        let bin = write_ssh(&folder, &roots.each_ref().map(PathBuf::as_path), &folder.join("ssh.log"))?;
+        let roots: Vec<PathBuf> = servers.iter().map(|(_, it)| images.join(it.name).join("root")).collect();
+        let roots: Vec<&Path> = roots.iter().map(PathBuf::as_path).collect();
+        let bin = write_ssh(&folder, &roots, &folder.join("ssh.log"))?;
 
         let mut all = vec![];
-        for (index, (release, _)) in (0..).zip(RELEASES) {
-            let image = images.join(release);
-            let disk = make_disk(&image, &folder, index, &registry)?;
-            let mut qemu = qemu(&image, &disk, index, &machine.folder.join(format!("{release}.log")))?;
+        for (index, (name, release)) in (0..).zip(servers) {
+            let image = images.join(release.name);
+            let disk = make_disk(&image, &folder, index, name, &registry)?;
+            let mut qemu = qemu(&image, &disk, index, &machine.folder.join(format!("{name}.log")))?;
             let running = qemu.spawn().or_fail("can't run qemu")?;
             all.push(StockServer {
                 login: format!("root@{}", address(index)),
@@ -122,19 +133,41 @@ impl StockServer {
         Tool::new(&self.ssh).args(["-oConnectTimeout=20", &self.login, &format!("set -e\n{script}")]).run()
     }
 
-    /// Kills qemu, which loses the guest's page cache, and starts it again.
+    /// Kills qemu, which loses the guest's page cache.
     ///
     /// # Errors
-    /// qemu can't be run.
+    /// It can't be killed.
     pub fn cut_power(&mut self) -> Result<(), Failed> {
-        self.running.kill().and_then(|()| self.running.wait()).or_fail("ending qemu")?;
+        self.running.kill().and_then(|()| self.running.wait()).or_fail("ending qemu").map(drop)
+    }
+
+    /// # Errors
+    /// qemu doesn't end.
+    pub fn wait_for_power_off(&mut self) -> Result<(), Failed> {
+        poll(Duration::from_secs(1), "the server is off", WITHIN, || {
+            let status = self.running.try_wait().or_fail("qemu")?;
+            Ok(PollResult::at(status.is_some(), status))
+        })
+    }
+
+    /// Starts qemu after [`Self::cut_power`].
+    ///
+    /// # Errors
+    /// It can't be run.
+    pub fn power_on(&mut self) -> Result<(), Failed> {
         self.running = self.qemu.spawn().or_fail("can't run qemu")?;
         Ok(())
     }
 }
 
-/// Adds the files that a provider and its customer would: the address, the laptop's key, and the test's registry.
-fn make_disk(image: &Path, folder: &Path, index: u8, registry: &Registry) -> Result<PathBuf, Failed> {
+/// Adds the files that a provider and its customer would: the name, the address, the laptop's key, and the test's registry.
+fn make_disk(
+    image: &Path,
+    folder: &Path,
+    index: u8,
+    name: &str,
+    registry: &Registry,
+) -> Result<PathBuf, Failed> {
     let root = folder.join(format!("root-{index}"));
     Tool::new("cp").args(["--archive", "--link"]).args([&image.join("root"), &root]).run()?;
     let at = registry.address();
@@ -147,6 +180,8 @@ fn make_disk(image: &Path, folder: &Path, index: u8, registry: &Registry) -> Res
             "etc/systemd/network/uplink.network",
             format!("[Match]\nName=en*\n[Network]\nAddress={}/24\nGateway={BRIDGE}\n", address(index)),
         ),
+        ("etc/hostname", format!("{name}\n")),
+        ("etc/hosts", format!("127.0.0.1 localhost {name}\n")),
         ("etc/mill/node.kdl", format!("insecure-registries \"{at}\"\nregistry-mirrors \"{at}\"\n")),
     ] {
         let file = root.join(path);

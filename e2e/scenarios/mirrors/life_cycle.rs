@@ -5,7 +5,7 @@ use super::{RECOVERS_WITHIN, Roles, Shop, VOLUME};
 use crate::harness::failed::expect;
 use crate::harness::guest::Guest;
 use crate::harness::json::Fields as _;
-use crate::harness::ledger::Ledger;
+use crate::harness::ledger::{Database, Ledger};
 use crate::harness::world::settled;
 use crate::harness::{Context as _, Failed, Machine, PollResult, until};
 
@@ -57,7 +57,7 @@ fn restores_a_backup(shop: &mut Shop, roles: Roles) -> Result<(), Failed> {
         primary.shell(&format!("grep -x saved {DATA}/note")).map(PollResult::Yes)
     })?;
     // The restore has dropped the writes since the backup.
-    shop.ledger = Ledger::start(shop.guests.iter().map(Guest::address));
+    shop.ledger = Ledger::start(Database::Program, shop.guests.iter().map(Guest::address));
     Ok(())
 }
 

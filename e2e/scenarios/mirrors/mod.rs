@@ -15,7 +15,7 @@ use super::{Scenario, ScenarioSetup};
 use crate::harness::cli::Mill;
 use crate::harness::guest::Guest;
 use crate::harness::json::Fields as _;
-use crate::harness::ledger::Ledger;
+use crate::harness::ledger::{Database, Ledger};
 use crate::harness::{Context as _, Failed, PollResult, until};
 
 pub(super) const FAULTS: Scenario =
@@ -44,7 +44,7 @@ struct Roles {
 
 impl Shop {
     fn new(guests: Vec<Guest>) -> Self {
-        let ledger = Ledger::start(guests.iter().map(Guest::address));
+        let ledger = Ledger::start(Database::Program, guests.iter().map(Guest::address));
         Self { guests, ledger }
     }
 
