@@ -25,6 +25,7 @@ mod ingress;
 mod load;
 mod logs;
 mod mesh;
+mod mirror;
 mod network;
 mod peers;
 mod requests;
@@ -55,6 +56,7 @@ pub const BENCHES: &[Scenario] = &[
     // These take minutes, and need restic, etcd, Docker and wireguard-go.
     Scenario { name: "bench_backups", setup: ScenarioSetup::Node(backups::beside_restic) },
     Scenario { name: "bench_backup_pause", setup: ScenarioSetup::Guest(backup_pause::beside_a_copy) },
+    Scenario { name: "bench_mirror", setup: ScenarioSetup::Guests(mirror::run) },
     Scenario { name: "bench_cluster", setup: ScenarioSetup::Machine(cluster::run) },
     Scenario { name: "bench_swarm", setup: ScenarioSetup::Machine(swarm::compare) },
     Scenario { name: "bench_network", setup: ScenarioSetup::Machine(network::beside_docker) },

@@ -23,7 +23,9 @@ use super::registry::Registry;
 use super::tool::Tool;
 use super::{Context as _, Failed, Machine, PollResult, until};
 
-const PACKAGE: &str = "user-mode-linux";
+/// Only a benchmark uses DRBD's own tools.
+const PACKAGES: [&str; 2] = ["user-mode-linux", "drbd-utils"];
+
 const DISK_SIZE: &str = "6G";
 
 /// The file of the disk for `/var/lib`, and that of the disk which a guest of a cluster has for its volumes.
@@ -87,20 +89,21 @@ pub struct Guest {
 /// The kernel and its helper processes. They are killed when this value is dropped.
 struct KernelProcess(Child);
 
-/// Unpacks Debian's package below `parent`, unless it is there, and returns its directory. This machine gets no package.
+/// Unpacks Debian's packages below `parent`, unless they are there, and returns their directory. This machine gets no package.
 ///
 /// # Errors
-/// It can't be downloaded.
+/// They can't be downloaded.
 pub fn prepare_kernel(parent: &Path) -> Result<PathBuf, Failed> {
-    let root = parent.join(PACKAGE);
+    let root = parent.join(PACKAGES.join("+"));
     if root.join("done").exists() {
         return Ok(root);
     }
 
     let _ = fs::remove_dir_all(&root);
     fs::create_dir_all(root.join("lib")).or_fail("a directory for the guests' kernel")?;
-    let unpack = r#"apt-get download -o APT::Sandbox::User=root --quiet=2 "$0" && dpkg-deb --extract ./*.deb . && rm ./*.deb"#;
-    Tool::new("sh").args(["-c", unpack, PACKAGE]).within(&root).run()?;
+    let unpack = r#"apt-get download -o APT::Sandbox::User=root --quiet=2 "$@"
+        for file in ./*.deb; do dpkg-deb --extract "$file" .; rm "$file"; done"#;
+    Tool::new("sh").args(["-ec", unpack, "sh"]).args(PACKAGES).within(&root).run()?;
     symlink("../usr/lib/uml/modules", root.join("lib/modules")).or_fail("a link to the kernel's modules")?;
     fs::write(root.join("done"), "").or_fail("a directory for the guests' kernel")?;
     Ok(root)

@@ -47,7 +47,7 @@ mod machine;
 mod mapped;
 mod membership;
 mod memory;
-mod mirrors;
+pub(crate) mod mirrors;
 mod neighbours;
 mod nfs;
 mod operator_workflow;

@@ -5,6 +5,7 @@ use std::time::Instant;
 use super::{RECOVERS_WITHIN, Roles, Shop, VOLUME, random_faults, say};
 use crate::harness::failed::expect;
 use crate::harness::guest::Guest;
+use crate::harness::ledger::Database;
 use crate::harness::{Failed, Machine, PollResult, until};
 
 type Sequence = fn(&mut Shop, Roles) -> Result<(), Failed>;
@@ -24,7 +25,7 @@ const SEQUENCES: [(&str, Sequence); 8] = [
 ];
 
 pub(super) fn run(machine: &Machine, guests: Vec<Guest>) -> Result<(), Failed> {
-    let mut shop = Shop::new(guests);
+    let mut shop = Shop::new(Database::Program, guests);
     shop.deploy("high", r#"size="32M""#)?;
     if machine.long {
         random_faults::run(&mut shop)?;

@@ -12,7 +12,7 @@ use crate::harness::{Context as _, Failed, Machine, PollResult, until};
 const DATA: &str = "/var/lib/mill/volumes/shop/data";
 
 pub(super) fn run(_: &Machine, guests: Vec<Guest>) -> Result<(), Failed> {
-    let mut shop = Shop::new(guests);
+    let mut shop = Shop::new(Database::Program, guests);
     shop.deploy("normal", r#"size="32M""#)?;
     let replica = replica(&shop)?;
     shop.deploy("high", r#"size="32M""#)?;

@@ -29,23 +29,28 @@ const VOLUME: &str = "shop/data";
 /// Time limit for a recovery with up to two boots. Three emulated kernels share the cores with other scenarios.
 const RECOVERS_WITHIN: Duration = Duration::from_secs(240);
 
-/// Three nodes, and a client of the service with two volumes that runs on one of them.
-struct Shop {
-    guests: Vec<Guest>,
+/// Three nodes, and the clients of a database that runs on one of them. It has the volume [`VOLUME`].
+pub(crate) struct Shop {
+    pub(crate) guests: Vec<Guest>,
     ledger: Ledger,
 }
 
 /// The indexes of a mirror's nodes.
 #[derive(Debug, Clone, Copy)]
-struct Roles {
-    primary: usize,
-    secondary: usize,
+pub(crate) struct Roles {
+    pub(crate) primary: usize,
+    pub(crate) secondary: usize,
 }
 
 impl Shop {
-    fn new(guests: Vec<Guest>) -> Self {
-        let ledger = Ledger::start(Database::Program, guests.iter().map(Guest::address));
+    pub(crate) fn new(database: Database, guests: Vec<Guest>) -> Self {
+        let ledger = Ledger::start(database, guests.iter().map(Guest::address));
         Self { guests, ledger }
+    }
+
+    /// Ends the clients.
+    pub(crate) fn into_guests(self) -> Vec<Guest> {
+        self.guests
     }
 
     /// Returns a command line for a node that is on.
@@ -79,13 +84,13 @@ service "db" {{
     }
 
     /// Returns the index of the node that takes writes and has all earlier ones.
-    fn serves(&self) -> Result<usize, Failed> {
+    pub(crate) fn serves(&self) -> Result<usize, Failed> {
         let address = self.ledger.check(RECOVERS_WITHIN)?;
         self.guests.iter().position(|guest| guest.address() == address).or_fail("a guest")
     }
 
     /// Boots the nodes that are off, and waits until the project would survive the next failure.
-    fn recover(&mut self) -> Result<Roles, Failed> {
+    pub(crate) fn recover(&mut self) -> Result<Roles, Failed> {
         self.guests.iter_mut().try_for_each(Guest::power_on)?;
         self.serves()?;
         let roles = until("the mirror is in sync", RECOVERS_WITHIN, || {
@@ -103,7 +108,7 @@ service "db" {{
             };
             // The state doesn't show at once that a node has rebooted.
             self.guests[roles.secondary]
-                .shell("test $(grep -c 'Secondary/Primary ds:UpToDate/UpToDate' /proc/drbd) = 2")?;
+                .shell("grep cs: /proc/drbd && ! grep cs: /proc/drbd | grep -v 'Secondary/Primary ds:UpToDate/UpToDate'")?;
             Ok(PollResult::Yes(roles))
         })?;
         self.serves()?;
