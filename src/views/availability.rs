@@ -144,7 +144,7 @@ fn describe(cluster: &Cluster, Loss { workload, node, obstacle }: &Loss) -> Fail
             format!("`availability: high` mirrors it on a second node; {}", disposable(path)),
         ),
         Obstacle::Mirror(name) => (
-            format!("the mirror of the volume {name} isn't in sync"),
+            format!("the mirror that has the volume {name} isn't in sync"),
             "`mill volume list` shows its progress, and `mill status` any problem".to_owned(),
         ),
         Obstacle::NoDrbd => (

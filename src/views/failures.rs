@@ -106,6 +106,9 @@ pub fn volume_hint(cluster: &Cluster, project: &ProjectName, unplaceable: &Unpla
         let event = if reason.is_some() { "is back" } else { "joins again with its disk" };
         return Some(format!("it runs again when {node} {event}. Or {failover}"));
     }
+    if let Some(salvage) = crate::mirrors::salvage_hint(cluster, &id).filter(|_| is_away) {
+        return Some(salvage);
+    }
     let other = if cluster.volumes.get(&id).is_some_and(|volume| volume.directory.is_some()) {
         format!(
             "copy the directory to a node yourself, run `mill volume reset {id}`, and deploy with `place node`"

@@ -47,6 +47,17 @@ pub fn failover_hint(cluster: &Cluster, id: &VolumeId) -> Option<String> {
     ))
 }
 
+/// Returns the advice for a volume whose node is away, and whose mirror was being filled or compared.
+pub fn salvage_hint(cluster: &Cluster, id: &VolumeId) -> Option<String> {
+    let mirror = cluster.mirror_of(id).filter(|mirror| mirror.has(id) && !mirror.has_usable_copy())?;
+    let node = &cluster.nodes.get(&mirror.pair.secondary?)?.facts.name;
+    let home = &cluster.volumes.get(id)?.node_name;
+    Some(format!(
+        "start {home}, because the mirror on {node} wasn't in sync. If its disk is lost, `mill remove {home}` sets that copy aside. \
+         Then restore a backup, or salvage the copy's files: `mill status` has its path"
+    ))
+}
+
 /// One warning for each mirror that makes no progress. A node that is down has its own.
 pub(crate) fn warnings(view: &View<'_>) -> Vec<Warning> {
     let warning = |mirror: &Mirror| {
@@ -81,7 +92,7 @@ fn obstacle(view: &View<'_>, mirror: &Mirror, id: &VolumeId) -> Option<String> {
         ));
     }
     if is_away(cluster, &view.down, pair.primary) {
-        let hint = failover()?;
+        let Some(hint) = failover() else { return salvage_hint(cluster, id) };
         return Some(format!(
             "{primary} may have the newest data, but is down. Start it; if it is lost, {hint}"
         ));

@@ -188,6 +188,6 @@ volumes: {data: {}, wal: {}}";
             (size == Some(Bytes(6 << 30))).then_some(()).ok_or(format!("{size:?}"))
         })
         .await;
-        shows(&root, "the mirror of the volume data isn't in sync").await;
+        shows(&root, "the mirror that has the volume data isn't in sync").await;
     });
 }

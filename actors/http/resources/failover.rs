@@ -17,6 +17,7 @@ use mill_model::mirror::MirrorCopy;
 use mill_model::outage::Reachability;
 use mill_model::{NodeId, Phase, Timestamp, VolumeId};
 use mill_views::View;
+use mill_views::mirrors::salvage_hint;
 use mill_views::transfers::transfer as describe;
 use tokio::time::{Instant, sleep};
 use tracing::warn;
@@ -147,10 +148,10 @@ fn check_mirror(view: &View<'_>, id: &VolumeId, mirror: &Mirror) -> Answer<Failo
         );
     }
     let Some(to) = mirror.pair.secondary.filter(|_| mirror.has_usable_copy()) else {
-        let hint = format!(
-            "start {home} again. If its disk is lost: `mill remove {home}`, then `mill volume restore {id}`"
-        );
-        return refuse("its mirror has no complete copy".to_owned(), hint);
+        let hint = salvage_hint(cluster, id).unwrap_or_else(|| {
+            format!("start {home} again. If its disk is lost: `mill remove {home}`, then `mill volume restore {id}`")
+        });
+        return refuse("the copies of its project's mirror weren't all complete".to_owned(), hint);
     };
     let node = view.node_name(to);
     if view.down.contains(&to) {

@@ -101,9 +101,10 @@ impl Cluster {
             && let Some(secondary) = mirror.pair.secondary
         {
             let is_lost = |volume: &Volume| volume.is_missing() || !self.nodes.contains_key(&volume.node);
-            let may_be_newer = mirror.pair.phase == MirrorPhase::Ahead
-                || mirror.has_usable_copy() && self.volumes.get(id).is_some_and(is_lost);
-            let kind = if may_be_newer { LeftoverKind::Diverged } else { LeftoverKind::Copy };
+            // The last copy stays even if it was being overwritten. It may be complete, or a person may salvage it.
+            let is_needed =
+                mirror.pair.phase == MirrorPhase::Ahead || self.volumes.get(id).is_some_and(is_lost);
+            let kind = if is_needed { LeftoverKind::Diverged } else { LeftoverKind::Copy };
             self.leave_copy(id.clone(), secondary, kind);
         }
         self.put_mirror(mirror);

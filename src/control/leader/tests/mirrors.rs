@@ -207,7 +207,7 @@ fn old_copy_is_used_only_on_request_and_no_restore_replaces_it() {
 }
 
 #[test]
-fn copy_that_is_being_overwritten_is_never_used() {
+fn copy_that_is_being_overwritten_is_never_used_but_outlives_the_primary() {
     let mut world = in_sync();
     step(&mut world, 1, MirrorStep::ContinueAlone);
     step(&mut world, 2, MirrorStep::Ready);
@@ -216,4 +216,5 @@ fn copy_that_is_being_overwritten_is_never_used() {
 
     world.apply(Command::RemoveNode(NodeId(1))).unwrap();
     assert!(world.cluster.mirrors.is_empty());
+    assert_eq!(leftovers(&world), [(2, LeftoverKind::Diverged); 2]);
 }
