@@ -43,6 +43,8 @@ pub(super) struct Side {
     failure: Option<String>,
     /// True from a connection that has timed out until one works.
     cannot_connect: bool,
+    /// The last epoch whose connection has worked.
+    connected_in: Option<MirrorEpoch>,
     comparisons: Schedule,
 }
 
@@ -84,6 +86,7 @@ impl Side {
             down_since: None,
             failure: None,
             cannot_connect: false,
+            connected_in: None,
             comparisons: Schedule::default(),
         }
     }
@@ -156,6 +159,7 @@ impl Side {
             |test: fn(Link) -> bool| states.iter().any(|it| it.device.is_some_and(|it| test(it.link)));
         if has_link(|link| matches!(link, Link::Connected { .. })) {
             self.cannot_connect = false;
+            self.connected_in = Some(mirror.pair.epoch);
         }
         let is_expected = matches!(mirror.pair.phase, MirrorPhase::Copying | MirrorPhase::InSync);
         if !is_expected || !has_link(|link| link == Link::Waiting) {
@@ -171,7 +175,8 @@ impl Side {
         };
         let limit = if mirror.is_in_sync() { TAKEOVER_AFTER } else { CONNECT_WITHIN };
         let is_overdue = context.uptime >= since + limit;
-        self.cannot_connect |= is_overdue && !mirror.is_in_sync();
+        // A connection that ends shows a failure of the peer, for which the leader must not replace this node.
+        self.cannot_connect |= is_overdue && !mirror.is_in_sync() && self.connected_in != Some(epoch);
         Some(is_overdue)
     }
 
