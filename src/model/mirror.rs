@@ -3,7 +3,7 @@
 use std::fmt;
 use std::net::IpAddr;
 
-use crate::limits::{MIRROR_SIZE_FACTOR, MIRROR_SIZE_MIN};
+use crate::limits::{MIRROR_GROWTH_UNIT, MIRROR_SIZE_FACTOR, MIRROR_SIZE_MIN};
 use crate::{Bytes, NodeId, Timestamp, VolumeId};
 
 /// A mirror, by the millisecond of its creation.
@@ -111,4 +111,22 @@ pub fn automatic_size(used: Bytes) -> Bytes {
     const GIGABYTE: u64 = 1 << 30;
     let wanted = used.0.saturating_mul(MIRROR_SIZE_FACTOR).div_ceil(GIGABYTE).saturating_mul(GIGABYTE);
     Bytes(wanted).max(MIRROR_SIZE_MIN)
+}
+
+/// Returns the next size of such a volume. It takes at most half of the disk's room, which images, logs and restores need too.
+pub fn grown_size(size: Bytes, used: Bytes, room: Option<Bytes>) -> Bytes {
+    let step_max = room.map_or(u64::MAX, |room| room.0 / 2 / MIRROR_GROWTH_UNIT.0 * MIRROR_GROWTH_UNIT.0);
+    automatic_size(used).clamp(size, Bytes(size.0.saturating_add(step_max)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn growth_triples_the_data_but_leaves_half_of_the_room() {
+        let grown =
+            |room: u64| grown_size(Bytes(2048 << 20), Bytes(1500 << 20), Some(Bytes(room << 20))).0 >> 20;
+        assert_eq!([100_000, 3300, 500].map(grown), [5120, 3584, 2048]);
+    }
 }

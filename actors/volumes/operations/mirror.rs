@@ -52,12 +52,13 @@ async fn run_all(changes: Vec<BoxFuture<'_, Result<(), VolumeError>>>) -> Result
 }
 
 async fn measure(volumes: &dyn Volumes, ids: &[VolumeId]) -> Vec<VolumeUse> {
+    let room = volumes.room().await;
     let mut uses = vec![];
     for id in ids {
         if let Some(status) = volumes.status(id).await
             && let Some(used) = status.used
         {
-            uses.push(VolumeUse { volume: id.clone(), size: status.size, used, free: status.free });
+            uses.push(VolumeUse { volume: id.clone(), size: status.size, used, free: status.free, room });
         }
     }
     uses

@@ -313,7 +313,7 @@ pub enum VolumeError {
     )]
     NoRoomForSnapshot { used: Bytes, room: Bytes },
     #[error(
-        "the disk has too little space for the new data beside the present data: {} is needed, and {} is available. Free some space, or stop the volume's services and discard its data with `mill volume reset {volume}` first",
+        "the disk has too little space for the new data beside the present data: {} is needed, and {} is available. Free some space, or give a restore, an import or a move a smaller `--size`. As a last resort, stop the volume's services and discard its data with `mill volume reset {volume}` first",
         space(.needed.0), space(.room.0)
     )]
     NoRoomForCopy { volume: VolumeId, needed: Bytes, room: Bytes },

@@ -75,5 +75,8 @@ pub const MIRROR_SIZE_MIN: Bytes = Bytes(2 << 30);
 /// Such a volume gets this multiple of its data. Each change of its size compares both copies again, so it should be rare.
 pub const MIRROR_SIZE_FACTOR: u64 = 3;
 
+/// On a disk with little room, it grows by multiples of this. A smaller step isn't worth the comparison.
+pub const MIRROR_GROWTH_UNIT: Bytes = Bytes(256 << 20);
+
 /// The use from which it grows. The rest takes the writes of the seconds until the node has noticed.
 pub const MIRROR_GROWS_AT_PERCENT: u64 = 70;

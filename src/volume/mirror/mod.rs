@@ -61,6 +61,8 @@ pub struct VolumeUse {
     pub size: Option<Bytes>,
     pub used: Bytes,
     pub free: Option<Bytes>,
+    /// The space that volumes may still reserve on its disk.
+    pub room: Option<Bytes>,
 }
 
 /// The state machine of a node's mirrors.

@@ -10,7 +10,7 @@ use mill_fsm::presence::Presence;
 use mill_fsm::transfer::{TransferKind, TransferState};
 use mill_fsm::{Command, DataCommand};
 use mill_model::limits::MIRROR_GROWS_AT_PERCENT;
-use mill_model::mirror::automatic_size;
+use mill_model::mirror::{automatic_size, grown_size};
 use mill_model::volume::percent_full;
 use mill_model::{ProjectName, VolumeId};
 
@@ -134,7 +134,7 @@ impl Procedure for Sizing {
 fn growth(context: &Context<'_>, found: &VolumeUse) -> Option<Command> {
     let cluster = context.cluster;
     let size = cluster.volumes.get(&found.volume)?.size?;
-    let wanted = automatic_size(found.used);
+    let wanted = grown_size(size, found.used, found.room);
     let is_due = percent_full(found.used, found.free?) >= MIRROR_GROWS_AT_PERCENT
         && found.size >= Some(size)
         && wanted > size

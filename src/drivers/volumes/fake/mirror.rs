@@ -6,7 +6,7 @@ use std::path::Path;
 
 use async_trait::async_trait;
 use mill_model::mirror::{CopyState, MirrorConnection, MirrorCopy, MirrorEpoch};
-use mill_model::{NodeId, Timestamp, VolumeId};
+use mill_model::{Bytes, NodeId, Timestamp, VolumeId};
 
 use super::FakeVolumes;
 use crate::volumes::{MirroredCopies, VolumeError, system};
@@ -23,6 +23,10 @@ impl MirroredCopies for FakeVolumes {
 
     async fn awaits_mirror(&self, _: &VolumeId, _: Option<Timestamp>) -> bool {
         false
+    }
+
+    async fn room(&self) -> Option<Bytes> {
+        None
     }
 
     async fn inspect_copy(&self, _: &MirrorCopy) -> Result<CopyState, VolumeError> {

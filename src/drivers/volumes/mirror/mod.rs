@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use async_trait::async_trait;
 use mill_model::mirror::{CopyState, MirrorConnection, MirrorCopy, MirrorEpoch};
-use mill_model::{NodeId, Timestamp, VolumeId};
+use mill_model::{Bytes, NodeId, Timestamp, VolumeId};
 
 pub(super) use device::MirrorDevice;
 pub(super) use mark::Mark;
@@ -33,6 +33,9 @@ pub trait MirroredCopies {
 
     /// Returns true if the data with this stamp can't be mounted until the node's mirror has done its next step.
     async fn awaits_mirror(&self, volume: &VolumeId, stamp: Option<Timestamp>) -> bool;
+
+    /// Returns the space that volumes may still reserve on the disk, if that is known.
+    async fn room(&self) -> Option<Bytes>;
 
     async fn inspect_copy(&self, copy: &MirrorCopy) -> Result<CopyState, VolumeError>;
 

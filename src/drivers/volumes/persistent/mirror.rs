@@ -11,18 +11,19 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use mill_model::mirror::{CopyState, MirrorConnection, MirrorCopy, MirrorEpoch};
-use mill_model::{NodeId, Timestamp, VolumeId};
+use mill_model::volume::reservable;
+use mill_model::{Bytes, NodeId, Timestamp, VolumeId};
 use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::volume::LocalVolume;
 use super::{LocalVolumes, with_extension};
-use crate::error_chain;
 use crate::volumes::image::{Image, reserve, sync_parent};
 use crate::volumes::loopback::is_mounted;
 use crate::volumes::mapped_image::MappedImage;
 use crate::volumes::mirror::{self, Mark, MirrorDevice};
 use crate::volumes::{MirroredCopies, VolumeError, stamp, system};
+use crate::{error_chain, host};
 
 /// Time for writing a volume's cache. If the peer fails meanwhile, that hangs until the caller has acted on the failure.
 const RELEASE_WITHIN: Duration = Duration::from_secs(10);
@@ -115,6 +116,12 @@ impl MirroredCopies for LocalVolumes {
         };
         // The mount reports an error.
         self.volume(id).on_mirror("look at", check).await.unwrap_or(false)
+    }
+
+    async fn room(&self) -> Option<Bytes> {
+        let directory = self.directory.clone();
+        let disk = crate::files::off_thread(move || host::disk(&directory)).await.ok()??;
+        Some(reservable(disk.free, disk.size))
     }
 
     async fn inspect_copy(&self, copy: &MirrorCopy) -> Result<CopyState, VolumeError> {
