@@ -224,6 +224,8 @@ pub enum WarningCode {
     VolumeSize,
     /// A mirror would send a volume's data over a network without a mesh.
     UnencryptedMirror,
+    /// A volume gets its mirror only after the deploy.
+    MirrorPending,
     /// Another project has a volume of the same `name`. Docker would share it.
     VolumeNotShared,
     /// A kind that this version doesn't know.

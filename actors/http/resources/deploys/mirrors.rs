@@ -44,6 +44,9 @@ pub(super) async fn check(
         if cluster.nodes.values().any(|node| node.mesh.is_none()) {
             notes.entry(user.clone()).or_default().push(unencrypted(id));
         }
+        if new.first() == Some(id) {
+            notes.entry(user.clone()).or_default().push(pending(target));
+        }
         let volume = known.get(id).filter(|volume| !volume.deleted);
         let size = match volume {
             Some(volume) if volume.size == Bytes(0) => {
@@ -58,6 +61,17 @@ pub(super) async fn check(
         total = Bytes(total.0.saturating_add(size.0));
     }
     check_second_node(&cluster, target, new.iter().find_map(|id| known.get(id)), total, &rooms)
+}
+
+fn pending(target: &ProjectSpec) -> Warning {
+    Warning::new(
+        WarningCode::MirrorPending,
+        format!(
+            "the volumes of {} are copied to their mirror after the deploy, and can't fail over until then",
+            target.name
+        ),
+        "wait until `mill volume list` says `in sync`",
+    )
 }
 
 fn unencrypted(id: &VolumeId) -> Warning {
