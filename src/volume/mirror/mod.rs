@@ -1,5 +1,6 @@
 //! Runs this node's side of its mirrors (see `mill_fsm::mirror`).
 
+mod connection;
 mod decision;
 #[cfg(test)]
 mod model;

@@ -9,6 +9,7 @@ use mill_model::mirror::{CopyState, Link, MirrorConnection, MirrorCopy, MirrorEp
 use mill_model::{NodeId, Phase, VolumeId};
 
 use super::MirrorOperation;
+use super::connection::ConnectionWatch;
 use super::decision::{Action, Facts, Memory, Obstacle, decide};
 use super::schedule::Schedule;
 use crate::context::Context;
@@ -17,13 +18,6 @@ use crate::runner::{Next, Procedure, Recovery};
 
 /// Time between two looks at the devices. It adds to each failover, and to the stall of commits when a secondary fails.
 const INSPECTION_INTERVAL: Duration = Duration::from_millis(500);
-
-/// Time for which a secondary lets a primary continue alone before it takes over. DRBD may tell the two 4 s apart that they have
-/// lost each other. A needless failover loses nothing, but restarts the services.
-const TAKEOVER_AFTER: Duration = Duration::from_secs(5);
-
-/// Time for which a copy waits for its connection. DRBD tries every 4 s, and needs two sockets.
-const CONNECT_WITHIN: Duration = Duration::from_secs(20);
 
 /// The longest pause after a failure. Writes may be waiting for the next attempt.
 const RETRY_WITHIN: Duration = Duration::from_secs(5);
@@ -37,14 +31,9 @@ pub(super) struct Side {
     memory: Memory,
     /// False until the node has heard from a leader. The state of a new daemon may be from before its own requests.
     has_caught_up: bool,
-    /// The epoch whose connection is down, and the uptime since which a leader was known to exist meanwhile.
-    down_since: Option<(MirrorEpoch, Duration)>,
     /// The error of the last action.
     failure: Option<String>,
-    /// True from a connection that has timed out until one works.
-    cannot_connect: bool,
-    /// The last epoch whose connection has worked.
-    connected_in: Option<MirrorEpoch>,
+    connection: ConnectionWatch,
     comparisons: Schedule,
 }
 
@@ -83,10 +72,8 @@ impl Side {
             step: Step::CatchUp,
             memory: Memory::Nothing,
             has_caught_up: false,
-            down_since: None,
             failure: None,
-            cannot_connect: false,
-            connected_in: None,
+            connection: ConnectionWatch::default(),
             comparisons: Schedule::default(),
         }
     }
@@ -107,7 +94,9 @@ impl Side {
             return self.inspect(context, mirror, seen.has_leader);
         }
         let states = seen.states.get(..mirror.volumes.len()).unwrap_or_default();
-        let Some(is_overdue) = self.is_overdue(context, mirror, states, seen.has_leader) else {
+        let links: Vec<Link> = states.iter().filter_map(|state| Some(state.device?.link)).collect();
+        let Some(is_overdue) = self.connection.observe(mirror.pair, &links, context.uptime, seen.has_leader)
+        else {
             return self.catch_up();
         };
 
@@ -146,40 +135,6 @@ impl Side {
         }
     }
 
-    /// Returns `None` if the wait for the connection can't begin before a leader has answered. After a network failure of all
-    /// nodes, the primary needs that time too.
-    fn is_overdue(
-        &mut self,
-        context: &Context<'_>,
-        mirror: &Mirror,
-        states: &[CopyState],
-        has_leader: bool,
-    ) -> Option<bool> {
-        let has_link =
-            |test: fn(Link) -> bool| states.iter().any(|it| it.device.is_some_and(|it| test(it.link)));
-        if has_link(|link| matches!(link, Link::Connected { .. })) {
-            self.cannot_connect = false;
-            self.connected_in = Some(mirror.pair.epoch);
-        }
-        let is_expected = matches!(mirror.pair.phase, MirrorPhase::Copying | MirrorPhase::InSync);
-        if !is_expected || !has_link(|link| link == Link::Waiting) {
-            self.down_since = None;
-            return Some(false);
-        }
-
-        let epoch = mirror.pair.epoch;
-        let since = match self.down_since {
-            Some((known, since)) if known == epoch => since,
-            _ if has_leader => self.down_since.insert((epoch, context.uptime)).1,
-            _ => return None,
-        };
-        let limit = if mirror.is_in_sync() { TAKEOVER_AFTER } else { CONNECT_WITHIN };
-        let is_overdue = context.uptime >= since + limit;
-        // A connection that ends shows a failure of the peer, for which the leader must not replace this node.
-        self.cannot_connect |= is_overdue && !mirror.is_in_sync() && self.connected_in != Some(epoch);
-        Some(is_overdue)
-    }
-
     /// Updates this node's report if necessary, and waits for the next inspection.
     fn rest(&mut self, context: &Context<'_>, mirror: &Mirror, states: &[CopyState], action: Action) -> Next {
         let is_copying = mirror.pair.phase == MirrorPhase::Copying && mirror.pair.primary == context.node;
@@ -213,7 +168,7 @@ impl Side {
             Action::Blocked(Obstacle::Outdated) => {
                 Some(format!("the disk of {here} was restored to an earlier state"))
             }
-            _ if self.cannot_connect && self.failure.is_none() => {
+            _ if self.connection.has_timed_out() && self.failure.is_none() => {
                 let ports: Vec<String> = mirror.volumes.values().map(|it| it.port.to_string()).collect();
                 Some(format!("{here} can't connect to {peer} at TCP port {}", ports.join(", ")))
             }
@@ -277,7 +232,7 @@ impl Procedure for Side {
     fn fail(&mut self, context: &Context<'_>, error: &OperationError) -> Recovery {
         let mirror = context.cluster.mirrors.get(&self.id);
         if error.kind == ErrorKind::Unavailable {
-            self.down_since = None;
+            self.connection.restart_wait();
         }
         // A new plan may remove the cause.
         if self.memory == Memory::Granted && mirror.is_some_and(|it| context.cluster.mirror_needs_change(it))
