@@ -1,7 +1,7 @@
 //! Takes a volume that is in use through the life of a mirror: its creation, growth, a backup, a restore, switches and its removal.
 
 use super::super::snapshots::create_store;
-use super::{RECOVERS_WITHIN, Roles, Shop, VOLUME};
+use super::{RECOVERS_WITHIN, Roles, Shop, VOLUME, last_resorts};
 use crate::harness::failed::expect;
 use crate::harness::guest::Guest;
 use crate::harness::json::Fields as _;
@@ -11,7 +11,7 @@ use crate::harness::{Context as _, Failed, Machine, PollResult, until};
 
 const DATA: &str = "/var/lib/mill/volumes/shop/data";
 
-pub(super) fn run(_: &Machine, guests: Vec<Guest>) -> Result<(), Failed> {
+pub(super) fn run(machine: &Machine, guests: Vec<Guest>) -> Result<(), Failed> {
     let mut shop = Shop::new(Database::Program, guests);
     shop.deploy("normal", r#"size="32M""#)?;
     let replica = replica(&shop)?;
@@ -31,7 +31,13 @@ pub(super) fn run(_: &Machine, guests: Vec<Guest>) -> Result<(), Failed> {
     has_no_mirror(&shop)?;
     expect(self::replica(&shop)? == replica, "the service runs on while it loses its mirror", &replica)?;
     shop.guests[node].cut_power_and_boot()?;
-    shop.serves().map(drop)
+    shop.serves()?;
+
+    if machine.long {
+        shop.deploy("high", r#"size="64M""#)?;
+        last_resorts::run(&mut shop)?;
+    }
+    Ok(())
 }
 
 fn replica(shop: &Shop) -> Result<String, Failed> {

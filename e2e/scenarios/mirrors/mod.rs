@@ -1,6 +1,7 @@
 //! Tests mirrors on the kernel's DRBD, against a ledger of acknowledged writes (product promise P20).
 
 mod faults;
+mod last_resorts;
 mod life_cycle;
 mod random_faults;
 
