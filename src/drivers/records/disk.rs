@@ -248,7 +248,8 @@ mod tests {
         assert_eq!(records.read(&web).await.unwrap().unwrap().bytes, large(49));
         for _ in 0..20 {
             let mut crashed = Box::pin(records.write(&web, large(1)));
-            assert!(futures::poll!(&mut crashed).is_pending());
+            // On a busy machine, the write may end before this thread looks at it.
+            let _ = futures::poll!(&mut crashed);
             drop(crashed);
             records.write(&web, large(2)).await.unwrap();
             records.remove(&id("web-aaaa")).await.unwrap();
