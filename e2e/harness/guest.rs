@@ -279,7 +279,19 @@ impl Guest {
     /// # Errors
     /// The guest doesn't answer.
     pub fn fail_disk(&self) -> Result<(), Failed> {
-        let table = "0 $(blockdev --getsz /dev/ubdb) error";
+        self.map_disk("error")
+    }
+
+    /// Makes each flush of the disk of its volumes take this long, until the next boot.
+    ///
+    /// # Errors
+    /// The guest doesn't answer.
+    pub fn delay_flushes(&self, delay: Duration) -> Result<(), Failed> {
+        self.map_disk(&format!("delay /dev/ubdb 0 0 /dev/ubdb 0 0 /dev/ubdb 0 {}", delay.as_millis()))
+    }
+
+    fn map_disk(&self, target: &str) -> Result<(), Failed> {
+        let table = format!("0 $(blockdev --getsz /dev/ubdb) {target}");
         self.shell(&format!(r#"dmsetup load volumes --table "{table}" && dmsetup resume --nolockfs volumes"#))
             .map(drop)
     }

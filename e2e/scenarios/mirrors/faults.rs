@@ -1,6 +1,6 @@
 //! Plays the sequences of faults in which simpler rules for DRBD lose acknowledged writes.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::{RECOVERS_WITHIN, Roles, Shop, VOLUME, random_faults, say};
 use crate::harness::failed::expect;
@@ -10,8 +10,9 @@ use crate::harness::{Failed, Machine, PollResult, until};
 
 type Sequence = fn(&mut Shop, Roles) -> Result<(), Failed>;
 
-const SEQUENCES: [(&str, Sequence); 8] = [
+const SEQUENCES: [(&str, Sequence); 9] = [
     ("the primary loses power", primary_loses_power),
+    ("the connection ends while the primary flushes", connection_ends_during_a_flush),
     ("the secondary's disk fails unreported, and both lose power", secondary_fails_before_a_blackout),
     ("the primary is cut off while its clients wait", primary_is_cut_off),
     ("the primary's disk fails", primary_loses_its_disk),
@@ -45,6 +46,20 @@ fn primary_loses_power(shop: &mut Shop, roles: Roles) -> Result<(), Failed> {
     shop.guests[roles.primary].cut_power()?;
     is_served_by(shop, roles.secondary)?;
     say(&format!("    the failover took {:.1?}", begun.elapsed()))
+}
+
+/// DRBD would never complete that flush. With a slow disk, most of a commit's time is spent in one.
+fn connection_ends_during_a_flush(shop: &mut Shop, roles: Roles) -> Result<(), Failed> {
+    shop.guests[roles.primary].delay_flushes(Duration::from_millis(500))?;
+    shop.serves()?;
+    // Its daemon then closes the connection, while the primary's writes continue.
+    shop.guests[roles.secondary].fail_disk()?;
+    until("the primary is alone", RECOVERS_WITHIN, || {
+        shop.guests[roles.primary].shell("! grep cs:Connected /proc/drbd").map(PollResult::Yes)
+    })?;
+    shop.guests[roles.primary].delay_flushes(Duration::ZERO)?;
+    is_served_by(shop, roles.primary)?;
+    shop.guests[roles.secondary].cut_power()
 }
 
 /// The state still says that the secondary has every write, and it returns first.
@@ -138,14 +153,15 @@ fn fail_disk_unreported(shop: &Shop, roles: Roles, node: usize) -> Result<(), Fa
     }
     shop.guests[node].fail_disk()?;
     until("DRBD has dropped the disk", RECOVERS_WITHIN, || {
-        shop.guests[node].shell("test $(grep -c ds:Diskless /proc/drbd) = 2").map(PollResult::Yes)
+        shop.guests[node].shell("grep ds:Diskless /proc/drbd").map(PollResult::Yes)
     })?;
-    is_served_by(shop, roles.primary)
+    // Without its own disk, a primary still writes to its peer, but fails each flush.
+    if node == roles.primary { Ok(()) } else { is_served_by(shop, roles.primary) }
 }
 
 fn is_served_by(shop: &Shop, node: usize) -> Result<(), Failed> {
     let begun = Instant::now();
-    // A primary without a disk serves until its secondary takes over.
+    // The old primary may serve for a moment longer.
     while shop.serves()? != node {
         expect(begun.elapsed() < RECOVERS_WITHIN, "the right node serves", node)?;
     }

@@ -24,6 +24,7 @@ use rustix::io::Errno;
 use rustix::mount::UnmountFlags;
 use tracing::{info, warn};
 
+use super::block::OpenDevice;
 use super::loopback::{is_mounted, remove_lost_and_found};
 use super::mapped_image::{self, MappedImage};
 use super::mirror::{self, Mark};
@@ -270,13 +271,13 @@ impl Image {
     }
 
     /// Mounts the device of its mirror, through which all writes must go.
-    async fn mount_mirrored(&self, device: PathBuf, is_damaged: bool) -> Result<(), VolumeError> {
+    async fn mount_mirrored(&self, device: OpenDevice, is_damaged: bool) -> Result<(), VolumeError> {
         if self.off_thread("look at", |image| MappedImage::find(&image.file)).await?.is_none() {
-            self.check_and_grow(&device, is_damaged).await?;
+            self.check_and_grow(&device.path, is_damaged).await?;
         }
         let mount = move |image: &Self| match MappedImage::find(&image.file)? {
             Some(mapped) => mapped.mount(&image.point),
-            None => MappedImage::create_on(&image.file, &File::open(device)?)?.mount(&image.point),
+            None => MappedImage::create_on(&image.file, &device.file)?.mount(&image.point),
         };
         self.off_thread("mount", mount).await?;
         remove_lost_and_found(&self.point)

@@ -112,11 +112,6 @@ impl MappedImage {
         number_of(&self.device.file)
     }
 
-    /// Returns true if its I/O goes to this open device.
-    pub(super) fn is_on(&self, backing: &File) -> io::Result<bool> {
-        Ok(backing_number(&self.mapper.table(&self.name)?) == number_of(backing)?)
-    }
-
     /// Sends its I/O to another open device with the same content. Fails with [`io::ErrorKind::ResourceBusy`] while a snapshot is in use.
     pub(super) fn move_to(&self, backing: &File) -> io::Result<()> {
         let lock = self.lock()?;

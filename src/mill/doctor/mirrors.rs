@@ -37,7 +37,7 @@ pub(super) fn judge(mirrors: Mirrors) -> Finding {
             "they need the kernel's own DRBD 8.4, which Ubuntu has in `linux-image-extra-virtual`",
         ),
         Mirrors::Unavailable(MirrorObstacle::NoDeviceMapper) => {
-            unavailable("they need device-mapper (`modprobe dm-mod`), and this check needs root")
+            unavailable("they need device-mapper (`modprobe dm-delay`), and this check needs root")
         }
         Mirrors::Unavailable(MirrorObstacle::PanicOnWarn) => {
             unavailable("a failover can log a kernel warning, so they need `sysctl kernel.panic_on_warn=0`")

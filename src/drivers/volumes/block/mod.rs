@@ -12,6 +12,7 @@ mod mapper;
 use std::fs::File;
 use std::io::{self, Seek as _, SeekFrom};
 use std::os::unix::fs::MetadataExt as _;
+use std::process::{Command, Stdio};
 
 pub(super) use loop_device::LoopDevice;
 pub(super) use mapper::{Mapper, OpenDevice, Table};
@@ -27,4 +28,14 @@ pub(super) fn number_of(device: &File) -> io::Result<String> {
 
 pub(super) fn sectors_of(mut device: &File) -> io::Result<u64> {
     Ok(device.seek(SeekFrom::End(0))? / SECTOR_BYTES)
+}
+
+/// Runs the program with which the kernel loads modules.
+pub(super) fn modprobe(arguments: &[&str]) -> io::Result<()> {
+    let program = std::fs::read_to_string("/proc/sys/kernel/modprobe")?;
+    let output = Command::new(program.trim()).args(arguments).stdin(Stdio::null()).output()?;
+    if output.status.success() {
+        return Ok(());
+    }
+    Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned()))
 }

@@ -14,11 +14,12 @@ use rustix::mount::UnmountFlags;
 use sha2::{Digest as _, Sha256};
 use tracing::warn;
 
-use super::super::block::LoopDevice;
 use super::super::block::drbd::{self, Drbd, Resource, metadata};
+use super::super::block::{LoopDevice, OpenDevice};
 use super::super::image::Image;
 use super::super::mapped_image::{self, MappedImage};
 use super::super::stamp;
+use super::flush_bypass::FlushBypass;
 use super::{Mark, users};
 
 /// udev and device-mapper close a device some milliseconds after Mill has let go of it.
@@ -102,17 +103,17 @@ impl MirrorDevice {
 
         let minor = drbd.resource(&self.name)?.and_then(|it| it.minor).ok_or(io::ErrorKind::NotFound)?;
         drbd.promote(minor)?;
-        let device = File::open(drbd::device_path(minor))?;
-        match MappedImage::find(&self.image)? {
-            Some(mapped) if !mapped.is_on(&device)? => {
-                // A primary device that the writes bypass must not stay, or it would be connected.
-                mapped.move_to(&device).inspect_err(|_| {
-                    drop(device);
-                    let _ = self.remove();
-                })
-            }
-            _ => Ok(()),
+        let Some(mapped) = MappedImage::find(&self.image)? else { return Ok(()) };
+        if self.mapped()?.is_some() {
+            return Ok(());
         }
+        // A primary device that the writes don't pass must not stay, or it would be connected.
+        self.open(minor).and_then(|device| mapped.move_to(&device.file)).inspect_err(|_| drop(self.remove()))
+    }
+
+    /// Opens the device for the file system of a primary.
+    pub(super) fn open(&self, minor: u32) -> io::Result<OpenDevice> {
+        self.flush_bypass().open(minor, &self.image)
     }
 
     /// Gives a secondary a device that may be overwritten. It keeps the present one if that has only lost its connection, because the
@@ -159,7 +160,7 @@ impl MirrorDevice {
             rustix::fs::syncfs(File::open(&self.point)?)?;
         }
         self.unmount()?;
-        retry_while_busy(|| drbd.demote(minor))
+        retry_while_busy(|| self.flush_bypass().remove().and_then(|()| drbd.demote(minor)))
     }
 
     /// Kills the volume's containers, and ends their I/O. No write that begins later can succeed.
@@ -252,13 +253,17 @@ impl MirrorDevice {
     fn remove(&self) -> io::Result<()> {
         let Some((drbd, resource)) = self.find()? else { return Ok(()) };
         drbd.disconnect(&resource)?;
-        retry_while_busy(|| drbd.remove(&resource))
+        retry_while_busy(|| self.flush_bypass().remove().and_then(|()| drbd.remove(&resource)))
     }
 
     /// Finds the device above this one, even if the image can't be read or was deleted.
     fn mapped(&self) -> io::Result<Option<MappedImage>> {
-        let Some(minor) = self.resource()?.and_then(|resource| resource.minor) else { return Ok(None) };
-        MappedImage::find_above(&drbd::device_path(minor))
+        let Some(device) = self.flush_bypass().find()? else { return Ok(None) };
+        MappedImage::find_above(&device.path)
+    }
+
+    fn flush_bypass(&self) -> FlushBypass {
+        FlushBypass::of(&self.name)
     }
 
     fn unmount(&self) -> io::Result<()> {

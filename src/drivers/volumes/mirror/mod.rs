@@ -1,15 +1,16 @@
 //! This node's copies of mirrored volumes. `mill_volume` decides what happens to them.
 //!
-//! A mirrored volume is mounted from device-mapper on DRBD on a loop device on its image. The secondary has the lower three.
-//! `VOLUME.drbd` beside the image has DRBD's metadata.
+//! A mirrored volume is mounted from device-mapper, on [`flush_bypass`], on DRBD, on a loop device on its image. The secondary has the
+//! lower three. `VOLUME.drbd` beside the image has DRBD's metadata.
 
 mod device;
+mod flush_bypass;
 pub(super) mod mark;
 mod users;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use async_trait::async_trait;
 use mill_model::mirror::{CopyState, MirrorConnection, MirrorCopy, MirrorEpoch};
@@ -18,7 +19,9 @@ use mill_model::{Bytes, NodeId, Timestamp, VolumeId};
 pub(super) use device::MirrorDevice;
 pub(super) use mark::Mark;
 
-use super::block::drbd::{self, Drbd};
+use self::flush_bypass::FlushBypass;
+use super::block::OpenDevice;
+use super::block::drbd::Drbd;
 use super::{VolumeError, mapped_image};
 use crate::files;
 
@@ -83,7 +86,7 @@ pub enum MirrorObstacle {
 pub fn check_mirror_support() -> Result<(), MirrorObstacle> {
     if !Drbd::is_available() {
         Err(MirrorObstacle::NoDrbd)
-    } else if !mapped_image::is_supported() {
+    } else if !mapped_image::is_supported() || !FlushBypass::is_supported() {
         Err(MirrorObstacle::NoDeviceMapper)
     } else if std::fs::read_to_string("/proc/sys/kernel/panic_on_warn").is_ok_and(|it| it.trim() != "0") {
         Err(MirrorObstacle::PanicOnWarn)
@@ -92,16 +95,17 @@ pub fn check_mirror_support() -> Result<(), MirrorObstacle> {
     }
 }
 
-/// Returns the device through which the image at a volume's directory must be mounted. `None` if it isn't mirrored.
-pub(super) fn device_to_mount(point: &Path) -> io::Result<Option<PathBuf>> {
+/// Opens the device through which the image at a volume's directory must be mounted. `None` if it isn't mirrored.
+pub(super) fn device_to_mount(point: &Path) -> io::Result<Option<OpenDevice>> {
     if Mark::read(point)?.is_none() {
         return Ok(None);
     }
-    let primary = MirrorDevice::at(point).resource()?.filter(|resource| resource.state.is_primary);
-    let minor = primary.and_then(|resource| resource.minor);
-    minor
-        .map(|minor| Some(drbd::device_path(minor)))
-        .ok_or_else(|| io::Error::other("the cluster hasn't confirmed that this copy has the newest data"))
+    let device = MirrorDevice::at(point);
+    let primary = device.resource()?.filter(|resource| resource.state.is_primary);
+    let Some(minor) = primary.and_then(|resource| resource.minor) else {
+        return Err(io::Error::other("the cluster hasn't confirmed that this copy has the newest data"));
+    };
+    device.open(minor).map(Some)
 }
 
 /// Removes the mark and the metadata at a volume's directory. Fails while its device exists.

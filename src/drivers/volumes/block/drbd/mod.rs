@@ -11,13 +11,13 @@ use std::ffi::CString;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 
 use rustix::io::Errno;
 use rustix::net::netlink::GENERIC;
 
 pub(in crate::volumes) use status::Resource;
 
+use super::modprobe;
 use crate::netlink::{ACKNOWLEDGED, DUMP, Request, attribute, generic};
 
 /// The names of Mill's resources begin with it.
@@ -140,13 +140,13 @@ impl Drbd {
 
     /// Returns true if [`Self::load`] would find the module. It loads nothing.
     pub(in crate::volumes) fn is_available() -> bool {
-        Self::find().is_ok_and(|found| found.is_some() || modprobe(&["--dry-run"]).is_ok())
+        Self::find().is_ok_and(|found| found.is_some() || modprobe(&["--dry-run", "drbd"]).is_ok())
     }
 
     /// Loads the module, and sets its helper.
     pub(in crate::volumes) fn load() -> io::Result<Self> {
         if Self::find()?.is_none() {
-            modprobe(&[])?;
+            modprobe(&["drbd"])?;
         }
         let drbd = Self::find()?.ok_or(io::ErrorKind::NotFound)?;
         if std::fs::read_to_string(HELPER_PARAMETER)?.trim() != HELPER {
@@ -325,14 +325,4 @@ fn socket_address(address: SocketAddr) -> Vec<u8> {
             [&family[..], &port, &[0; 4], &address.ip().octets(), &[0; 4]].concat()
         }
     }
-}
-
-/// Runs the program with which the kernel loads modules.
-fn modprobe(options: &[&str]) -> io::Result<()> {
-    let program = std::fs::read_to_string("/proc/sys/kernel/modprobe")?;
-    let output = Command::new(program.trim()).args(options).arg("drbd").stdin(Stdio::null()).output()?;
-    if output.status.success() {
-        return Ok(());
-    }
-    Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned()))
 }
