@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::{fs, io};
 
+use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process};
 
 /// Sends SIGKILL to each process of the containers below `cgroup_parent` that have the device `MAJOR:MINOR` mounted. It doesn't
@@ -34,8 +35,10 @@ pub(super) fn kill(cgroup_parent: &str, device: &str) -> io::Result<()> {
             return Ok(());
         }
         for pid in processes.into_iter().filter_map(|(pid, _)| Pid::from_raw(pid)) {
-            // It fails only for a process that has ended.
-            let _ = kill_process(pid, Signal::KILL);
+            match kill_process(pid, Signal::KILL) {
+                Ok(()) | Err(Errno::SRCH) => {}
+                Err(error) => return Err(error.into()),
+            }
         }
     }
 }
