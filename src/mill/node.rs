@@ -31,6 +31,7 @@ pub(crate) fn serve_store() -> Option<Exit> {
     if !std::env::args_os().skip(1).eq([WORKER_COMMAND]) {
         return None;
     }
-    mill_drivers::host::work_in_background();
+    mill_drivers::host::forbid_core_dumps();
+    mill_drivers::host::be_killed_first();
     Some(if mill_store::serve(&Timings::default()).is_ok() { Exit::Ok } else { Exit::Failed })
 }

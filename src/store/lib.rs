@@ -28,7 +28,7 @@ use std::io::{self, BufRead as _, Write as _};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, mpsc};
 
-use mill_drivers::store::{StoreError, WorkerInput, WorkerLine};
+use mill_drivers::store::{StoreError, StoreTask, WorkerInput, WorkerLine};
 use mill_model::Timings;
 
 /// The course of one task.
@@ -63,6 +63,10 @@ pub fn serve(timings: &Timings) -> io::Result<()> {
     let mut line = String::new();
     io::stdin().lock().read_line(&mut line)?;
     let input: WorkerInput = serde_json::from_str(&line)?;
+    // Deriving the key reports no progress, so at a low priority it would count as stalled on a busy node.
+    if !matches!(input.request.task, StoreTask::Open { .. }) {
+        mill_drivers::host::lower_priority();
+    }
     let (watch, (done, outcome)) = (Arc::new(Watch::default()), mpsc::channel());
     let (hung_up, seen, own) = (done.clone(), Arc::clone(&watch), timings.clone());
     std::thread::spawn(move || hung_up.send(io::copy(&mut io::stdin(), &mut io::sink()).ok().and(None)));

@@ -69,12 +69,16 @@ pub fn be_killed_last(score: i32) {
     }
 }
 
-/// Lets this process yield the processor to containers, and be killed before them. It has inherited the daemon's standing.
-pub fn work_in_background() {
-    forbid_core_dumps();
-    // Where either is refused, the work is the same.
+/// Has this process killed before containers if memory runs out. It has inherited the daemon's score.
+pub fn be_killed_first() {
+    // Where that is refused, the work is the same.
+    let _ = fs::write(OOM_SCORE, "1000");
+}
+
+/// Gives this thread, and those that it starts, about a tenth of the CPU time of a competing process.
+pub fn lower_priority() {
+    // Where that is refused, the work is the same.
     let _ = rustix::process::nice(10);
-    let _ = fs::write("/proc/self/oom_score_adj", "1000");
 }
 
 /// Returns the machine's host name as the kernel reports it.
