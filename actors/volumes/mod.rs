@@ -11,20 +11,19 @@
 mod confirmations;
 mod expiry;
 mod file_servers;
-mod mirrors;
 mod operations;
 mod presence;
 mod progress;
-mod provider;
 mod servers;
 mod service;
+mod tasks;
 mod usage;
 mod volume;
 
 use std::collections::BTreeMap;
 
 use mill_model::VolumeId;
-use mill_volume::{Context, volumes_of_node};
+use mill_volume::{Context, MirrorStateMachine, ProviderStateMachine, volumes_of_node};
 use serde_json::{Value, json};
 use strum::IntoStaticStr;
 use tokio::time::Instant;
@@ -39,7 +38,7 @@ pub use service::TransferService;
 use crate::kit::{Actor, ActorContext, Address, Crash, Restart, TaskHandle, TaskPanicked};
 use crate::member::{JobContext, MemberContext};
 use operations::SharedLimits;
-use provider::Provider;
+use tasks::Tasks;
 use volume::Volume;
 
 const PROVIDER: &str = "provider";
@@ -72,7 +71,7 @@ impl Actor for Volumes {
         context.spawn(ctx, "expiry", expiry::Expiry::new)?;
         context.spawn(ctx, "file-servers", file_servers::FileServers::new)?;
         context.spawn(ctx, "provider-servers", servers::ServerMatching::new)?;
-        ctx.spawn_child::<mirrors::Mirrors>("mirrors", context.clone(), Restart::Forever)?;
+        ctx.spawn_child::<Tasks<MirrorStateMachine>>("mirrors", context.clone(), Restart::Forever)?;
         let mut volumes = Self {
             context,
             limits: SharedLimits::default(),
@@ -132,7 +131,7 @@ impl Volumes {
         if !node.is_leading() || cluster.provider.is_none() {
             ctx.stop_child(PROVIDER);
         } else if !ctx.has_child(PROVIDER) {
-            ctx.spawn_child::<Provider>(PROVIDER, self.context.clone(), Restart::Forever)?;
+            ctx.spawn_child::<Tasks<ProviderStateMachine>>(PROVIDER, self.context.clone(), Restart::Forever)?;
         }
         Ok(())
     }
