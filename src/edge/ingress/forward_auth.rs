@@ -80,14 +80,12 @@ pub(super) async fn check(
 impl AuthResponse {
     /// Replaces the client's own headers about its identity by those of the service.
     pub(super) fn add_identity(&self, rule: &ForwardAuth, request: &mut RequestHeader) -> Result<()> {
-        // CGI, WSGI and PHP make one name of `a-b` and `a_b`.
-        let is_listed =
-            |name: &str| rule.headers.iter().any(|listed| listed.replace('_', "-") == name.replace('_', "-"));
-        let claims: Vec<_> =
-            request.headers.keys().filter(|name| is_listed(name.as_str())).cloned().collect();
-        for name in &claims {
-            request.remove_header(name);
+        for name in &rule.headers {
+            headers::remove_any_spelling(request, name);
         }
+        let is_listed = |name: &str| {
+            rule.headers.iter().any(|listed| headers::canonical_name(listed) == headers::canonical_name(name))
+        };
         for (name, value) in self.headers.iter().filter(|(name, _)| is_listed(name.as_str())) {
             request.append_header(name, value)?;
         }

@@ -1,5 +1,7 @@
 //! Heads of requests and responses on their way through the ingress. Pingora has dropped what is about one connection.
 
+use std::borrow::Cow;
+
 use http::header::{ACCEPT, AsHeaderName, CONNECTION, CONTENT_TYPE, COOKIE, EXPECT, HOST, TE, UPGRADE};
 use http::uri::Authority;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Version};
@@ -96,12 +98,24 @@ fn is_for_proxies(name: &str) -> bool {
     name.starts_with("x-forwarded-") || OF_CDNS.contains(&name)
 }
 
+/// Returns a lower-case header name with `-` for each punctuation mark. CGI, WSGI and PHP make one name of `a-b`, `a_b` and `a.b`.
+pub(super) fn canonical_name(name: &str) -> Cow<'_, str> {
+    let is_other = |c: char| c != '-' && !c.is_ascii_alphanumeric();
+    if name.contains(is_other) { name.replace(is_other, "-").into() } else { name.into() }
+}
+
+/// Removes the headers that a program may take for the one with this lower-case name.
+pub(super) fn remove_any_spelling(request: &mut RequestHeader, name: &str) {
+    let name = canonical_name(name);
+    let found: Vec<HeaderName> =
+        request.headers.keys().filter(|other| canonical_name(other.as_str()) == name).cloned().collect();
+    for name in &found {
+        request.remove_header(name);
+    }
+}
+
 /// Returns true if a header tells where a request comes from. Everybody can write that, so only the ingress may.
 fn is_origin(name: &str) -> bool {
-    if name.contains('_') {
-        // CGI, WSGI and PHP make one name of both.
-        return is_origin(&name.replace('_', "-"));
-    }
     is_for_proxies(name) || ORIGINS.contains(&name)
 }
 
@@ -114,8 +128,10 @@ pub(super) fn for_replica(
     is_of_proxy: bool,
     id: &HeaderValue,
 ) -> Result<()> {
-    let is_claim =
-        |name: &str| is_origin(name) && !(is_of_proxy && is_for_proxies(name) && !name.contains('_'));
+    let is_claim = |name: &str| {
+        let canonical = canonical_name(name);
+        is_origin(&canonical) && !(is_of_proxy && is_for_proxies(name) && canonical == name)
+    };
     let is_dropped = |name: &&HeaderName| is_claim(name.as_str()) || *name == EXPECT;
     let claims: Vec<HeaderName> = request.headers.keys().filter(is_dropped).cloned().collect();
     for name in &claims {

@@ -19,6 +19,7 @@ mod forward_auth;
 mod gate;
 mod headers;
 mod holds;
+mod identity;
 mod log_limit;
 mod origin;
 mod passthrough;

@@ -301,6 +301,9 @@ impl ProxyHttp for Proxy {
             visitor.is_proxy,
             &visit.id,
         )?;
+        if let Some(path) = &visit.path {
+            self.0.site.load().identity_headers.remove_from(request, &path.service);
+        }
         if let Some((approval, rule)) =
             visit.approval.as_ref().zip(visit.rules().and_then(|it| it.forward_auth.as_ref()))
         {

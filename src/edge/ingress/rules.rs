@@ -10,6 +10,7 @@ use pingora_core::{ErrorType, OrErr as _, Result};
 use pingora_http::{RequestHeader, ResponseHeader};
 
 use super::Scheme;
+use super::headers::remove_any_spelling;
 
 const FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
 const FORWARDED_USER: HeaderName = HeaderName::from_static("x-forwarded-user");
@@ -33,9 +34,7 @@ pub(super) fn for_replica(route: &Route, request: &mut RequestHeader, user: Opti
     }
     let rules = &route.rules.request_headers;
     for rule in rules {
-        // CGI, WSGI and PHP make one name of `a-b` and `a_b`.
-        request.remove_header(&rule.name.replace('-', "_"));
-        request.remove_header(&rule.name);
+        remove_any_spelling(request, &rule.name.to_ascii_lowercase());
     }
     let mut set = rules.iter().filter(|rule| !rule.value.is_empty());
     set.try_for_each(|rule| request.append_header(rule.name.clone(), rule.value.as_str()).map(drop))

@@ -13,6 +13,7 @@ use tracing::warn;
 use super::IngressError;
 use super::certificates::{self, CertificateError};
 use super::holds::Holds;
+use super::identity::IdentityHeaders;
 use super::users::Users;
 
 /// A host's certificate.
@@ -30,6 +31,7 @@ struct ShownCertificate {
 pub(super) struct Site {
     pub(super) table: Arc<IngressTable>,
     pub(super) holds: Holds,
+    pub(super) identity_headers: IdentityHeaders,
     certificates: HashMap<String, ShownCertificate>,
     users: HashMap<SealedSecret, Arc<Users>>,
 }
@@ -78,7 +80,8 @@ impl Site {
             }
         }
         let holds = Holds::new(&table, &before.holds);
-        (Self { table, holds, certificates, users }, unusable)
+        let identity_headers = IdentityHeaders::of(&table);
+        (Self { table, holds, identity_headers, certificates, users }, unusable)
     }
 
     /// The users that a secret lists. `None`: it can't be read.

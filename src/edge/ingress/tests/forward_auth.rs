@@ -66,3 +66,19 @@ async fn only_requests_that_the_service_admits_pass_and_with_its_identity() {
     service.await.unwrap_err();
     assert_eq!(send("GET /", "session").await.0, 503);
 }
+
+#[tokio::test]
+async fn open_route_of_a_guarded_service_passes_credentials_but_no_identity() {
+    let node = Node::new();
+    let web = Replica::start("web", 99).await;
+    let mut table = table(&[("shop.test", "/", &[&web]), ("api.test", "/", &[&web])]);
+    let path = Arc::make_mut(table.hosts.get_mut("shop.test").unwrap().paths.get_mut("/").unwrap());
+    path.route.rules.forward_auth =
+        ForwardAuth::new("http://auth/", vec!["remote-user".to_owned(), "authorization".to_owned()]);
+    node.ingress.serve(Arc::new(table)).await.unwrap();
+
+    let request = "GET /head HTTP/1.1\r\nHost: api.test\r\nAuthorization: Bearer own\r\nRemote-User: forged\r\n\
+        Remote.User: forged\r\nREMOTE_USER: forged\r\nX.Forwarded.For: forged\r\n\r\n";
+    let (status, _, received) = ask(&mut BufReader::new(node.connect(Scheme::Http).await), request).await;
+    assert!(status == 200 && received.contains("bearer own") && !received.contains("forged"), "{received}");
+}
