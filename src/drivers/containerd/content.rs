@@ -34,6 +34,12 @@ impl Containerd {
         Ok(blob)
     }
 
+    pub(crate) async fn blob_labels(&self, digest: &Digest) -> Result<Labels, RuntimeError> {
+        let request = api::InfoRequest { digest: digest.to_string() };
+        let answer = self.call("inspect a blob", self.content().info(request)).await?;
+        Ok(answer.info.unwrap_or_default().labels)
+    }
+
     /// Replaces a blob's labels that refer to other content, say because the first writer knew fewer children.
     pub(crate) async fn label_blob(&self, digest: &Digest, labels: Labels) -> Result<(), RuntimeError> {
         let paths = labels.keys().map(|name| format!("labels.{name}")).collect();

@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 use containerd_client::services::v1 as api;
 use mill_model::Timestamp;
 
+use super::content::Labels;
 use super::{Containerd, RuntimeError, SNAPSHOTTER};
 
 /// Lease that is currently held. Dropping it doesn't delete it, since that would need a call: its creator deletes it.
@@ -39,15 +40,15 @@ impl Containerd {
         RuntimeError::unless_not_found(result).map(|_| ())
     }
 
-    /// Has the lease of this connection hold a snapshot, and says whether there is one.
-    pub(crate) async fn hold_snapshot(&self, name: &str) -> Result<bool, RuntimeError> {
+    /// Has the lease of this connection hold a snapshot, and returns its labels. `None` if there is no such snapshot.
+    pub(crate) async fn hold_snapshot(&self, name: &str) -> Result<Option<Labels>, RuntimeError> {
         if let Some(lease) = self.lease_id() {
             let resource = api::Resource { id: name.to_owned(), r#type: format!("snapshots/{SNAPSHOTTER}") };
             let request = api::AddResourceRequest { id: lease, resource: Some(resource) };
             self.call("hold a snapshot", self.leases().add_resource(request)).await?;
         }
         // Asked afterwards: what is there now isn't collected any more.
-        self.has_snapshot(name).await
+        self.snapshot_labels(name).await
     }
 
     /// All leases of Mill's namespace.

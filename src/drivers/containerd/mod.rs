@@ -33,7 +33,7 @@ pub(crate) mod leases;
 mod records;
 mod snapshots;
 
-pub(crate) use content::BlobWriter;
+pub(crate) use content::{BlobWriter, Labels};
 pub(crate) use snapshots::Commit;
 
 /// Mill's namespace within containerd: what isn't in it is not Mill's and never touched.

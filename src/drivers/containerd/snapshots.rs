@@ -7,6 +7,7 @@ use containerd_client::services::v1 as api;
 use containerd_client::services::v1::snapshots as snap;
 use containerd_client::types::{Descriptor, Mount};
 
+use super::content::Labels;
 use super::{Containerd, NamespacedChannel, RuntimeError, SNAPSHOTTER};
 
 /// A snapshot to be made final.
@@ -19,11 +20,22 @@ pub(crate) struct Commit<'a> {
 }
 
 impl Containerd {
-    /// Returns true if a snapshot with this name or key exists.
-    pub(crate) async fn has_snapshot(&self, key: &str) -> Result<bool, RuntimeError> {
+    /// Returns the labels of the snapshot with this name or key. `None` if there is none.
+    pub(crate) async fn snapshot_labels(&self, key: &str) -> Result<Option<Labels>, RuntimeError> {
         let request = snap::StatSnapshotRequest { snapshotter: SNAPSHOTTER.to_owned(), key: key.to_owned() };
         let result = self.call("inspect a snapshot", self.snapshots().stat(request)).await;
-        Ok(RuntimeError::unless_not_found(result)?.is_some())
+        Ok(RuntimeError::unless_not_found(result)?.map(|answer| answer.info.unwrap_or_default().labels))
+    }
+
+    /// Sets some labels of a snapshot, and keeps its others.
+    pub(crate) async fn label_snapshot(&self, name: &str, labels: Labels) -> Result<(), RuntimeError> {
+        let paths = labels.keys().map(|name| format!("labels.{name}")).collect();
+        let request = snap::UpdateSnapshotRequest {
+            snapshotter: SNAPSHOTTER.to_owned(),
+            info: Some(snap::Info { name: name.to_owned(), labels, ..Default::default() }),
+            update_mask: Some(prost_types::FieldMask { paths }),
+        };
+        self.call("label a snapshot", self.snapshots().update(request)).await.map(|_| ())
     }
 
     /// Makes a writable snapshot over `parent` (empty: over nothing).

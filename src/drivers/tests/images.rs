@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use mill_drivers::containers::Containers as _;
-use mill_drivers::images::{Images as _, Progress, PullError, RegistrySettings, Store};
+use mill_drivers::images::{Blob, Images as _, InvalidImage, Progress, PullError, RegistrySettings, Store};
 use mill_model::{Digest, ImageRef, Timings, limits};
 
 use crate::host::faulty::{Faults, Faulty, manifest_digest};
@@ -131,6 +131,34 @@ async fn digest_of_a_pushed_image_is_not_pulled_from_a_registry_that_lacks_it() 
     let absent = ImageRef { repository: "absent".to_owned(), ..image.clone() };
     store(&host).pull(&absent, &|_| {}).await.unwrap_err();
     assert_eq!(store(&host).list().await.unwrap().len(), 2);
+}
+
+#[tokio::test]
+async fn stored_layer_is_not_given_to_an_image_that_only_names_it() {
+    let host = Host::start().await;
+    let (layout, store) = (layout(&host), store(&host));
+    let registry = Faulty::start(layout.clone(), Faults::default()).await;
+    let original = pull(&store, &registry.image()).await.unwrap();
+
+    // Another registry has the same manifest, but not the content of its layers.
+    let other = Faulty::start(layout.clone(), Faults { corrupt: true, ..Faults::default() }).await;
+    let error = pull(&store, &other.image()).await.unwrap_err();
+    assert!(matches!(error, PullError::DigestMismatch { .. }), "{error:?}");
+
+    // An image of the same registry has the same config, and another blob as its last layer.
+    let blobs = layout.join("blobs/sha256");
+    let manifest = std::fs::read(blobs.join(original.digest.unwrap().hex())).unwrap();
+    let mut manifest: serde_json::Value = serde_json::from_slice(&manifest).unwrap();
+    manifest["layers"][2] = manifest["layers"][1].clone();
+    let manifest = manifest.to_string();
+    let digest = Blob::of(manifest.as_bytes()).unwrap().digest;
+    std::fs::write(blobs.join(digest.hex()), manifest).unwrap();
+    let error = store.pull(&registry.image().pinned(digest), &|_| {}).await.unwrap_err();
+    assert!(matches!(error, PullError::Unusable { reason: InvalidImage::Diff { .. }, .. }), "{error:?}");
+
+    other.misbehave(Faults::default());
+    pull(&store, &other.image()).await.unwrap();
+    assert_eq!(store.list().await.unwrap().len(), 2);
 }
 
 #[tokio::test]

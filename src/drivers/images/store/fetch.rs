@@ -1,6 +1,5 @@
 //! One blob from a registry into the content store, going on where an earlier attempt stopped.
 
-use std::collections::HashMap;
 use std::pin::pin;
 
 use bytes::{Bytes, BytesMut};
@@ -10,6 +9,7 @@ use tokio::sync::{OwnedMutexGuard, watch};
 
 use super::SharedStore;
 use super::blob_progress::BlobStatus;
+use super::source::Source;
 use crate::containerd::{BlobWriter, Containerd, RuntimeError};
 use crate::images::manifest::Descriptor;
 use crate::images::{Progress, PullError};
@@ -105,10 +105,20 @@ impl SharedStore {
     async fn fetch_once(&self, containerd: &Containerd, getting: Getting<'_>) -> Result<(), PullError> {
         let wanted = getting.wanted;
         let Descriptor { digest, size, .. } = wanted.blob;
+        let source = Source::registry_of(wanted.image);
+        let is_layer = wanted.layer.is_some();
         let Some(mut writer) = open(containerd, digest, *size).await? else {
+            if is_layer && !source.is_among(&containerd.blob_labels(digest).await?) {
+                self.verify_at_origin(wanted).await?;
+                containerd.label_blob(digest, source.label()).await?;
+            }
             getting.has(*size);
             return Ok(());
         };
+        // containerd offers a blob of another namespace, such as Docker's, as one that is completely written.
+        if is_layer && writer.offset() == *size {
+            self.verify_at_origin(wanted).await?;
+        }
         getting.has(writer.offset());
         let mut attempts = 0;
         while writer.offset() < *size {
@@ -129,7 +139,7 @@ impl SharedStore {
             tokio::time::sleep(delay).await;
         }
         let url = format!("blob {digest} of {}", wanted.image);
-        match writer.commit(HashMap::new()).await {
+        match writer.commit(source.label()).await {
             // "unexpected commit digest"
             Err(error) if error.has_code(Code::FailedPrecondition) => {
                 Err(PullError::DigestMismatch { url, wanted: digest.clone() })

@@ -3,7 +3,7 @@
 //! What a pull leaves: the index (if there was one), the manifest and the config in the content store, each
 //! labelled with what it refers to; one snapshot per layer, referred to by the config; an image record, which is
 //! the collector's root. The compressed layers aren't kept: they would double the disk that an image takes, and a
-//! layer that is unpacked isn't downloaded again for another image.
+//! layer that is unpacked isn't downloaded again for another image of its registry.
 //!
 //! Until the record exists, a lease holds all of it. It ends by itself, so that a dead process's half is resumed
 //! or, in the end, collected.
@@ -34,6 +34,7 @@ mod copy;
 mod fetch;
 mod origin;
 mod pull;
+mod source;
 
 /// Label of an image record: the name of its topmost snapshot; empty for an image without layers.
 pub(crate) const CHAIN_LABEL: &str = "mill.chain";
@@ -210,7 +211,7 @@ impl SharedStore {
         match record.labels.get(CHAIN_LABEL).map(String::as_str) {
             None => Ok(false),
             Some("") => Ok(true),
-            Some(chain) => Ok(self.containerd.has_snapshot(chain).await?),
+            Some(chain) => Ok(self.containerd.snapshot_labels(chain).await?.is_some()),
         }
     }
 

@@ -10,6 +10,7 @@ use mill_model::{Digest, ImageRef, limits};
 use tokio::sync::{mpsc, watch};
 
 use super::fetch::BlobFetch;
+use super::source::Source;
 use super::{BYTES_LABEL, CHAIN_LABEL, CONFIG_LABEL, SharedStore, labels, record_name, stored, unusable};
 use crate::containerd::{Commit, Containerd, RuntimeError, SNAPSHOTTER};
 use crate::images::config::{self, chain_ids};
@@ -37,6 +38,15 @@ struct Step {
     /// Name of the snapshot below; empty for the lowest.
     below: String,
     chain: String,
+    source: Source,
+}
+
+impl Step {
+    /// Returns true if the layer's snapshot exists and is known to come from the layer's blobs. The lease holds it from now on.
+    async fn is_unpacked(&self, containerd: &Containerd) -> Result<bool, RuntimeError> {
+        let labels = containerd.hold_snapshot(&self.chain).await?;
+        Ok(labels.is_some_and(|labels| self.source.is_among(&labels)))
+    }
 }
 
 impl SharedStore {
@@ -144,7 +154,7 @@ impl SharedStore {
             let reason = InvalidImage::LayerCount { layers: manifest.layers.len(), diffs: diffs.len() };
             return Err(unusable(pull.image, "the config", reason));
         }
-        let steps = steps(manifest, diffs);
+        let steps = steps(pull.image, manifest, diffs);
         let top = steps.last().map(|step| step.chain.clone()).unwrap_or_default();
         let todo = self.without_unpacked(pull, steps).await?;
         self.download_and_unpack(pull, todo).await?;
@@ -159,7 +169,7 @@ impl SharedStore {
     async fn without_unpacked(&self, pull: &Pull<'_>, steps: Vec<Step>) -> Result<Vec<Step>, PullError> {
         let mut done = 0;
         for (index, step) in steps.iter().enumerate().rev() {
-            if pull.containerd.hold_snapshot(&step.chain).await? {
+            if step.is_unpacked(&pull.containerd).await? {
                 done = index + 1;
                 break;
             }
@@ -200,7 +210,7 @@ impl SharedStore {
     async fn unpack(&self, pull: &Pull<'_>, step: Step) -> Result<(), PullError> {
         let _turn = self.layers.take(&step.chain).await;
         let containerd = &pull.containerd;
-        if containerd.hold_snapshot(&step.chain).await? {
+        if step.is_unpacked(containerd).await? {
             return Ok(());
         }
         // A dead process may have left it half written: what can't be trusted is written again.
@@ -230,15 +240,22 @@ impl SharedStore {
             Err(RuntimeError::AlreadyExists { .. }) => containerd.remove_snapshot(&key).await?,
             other => other?,
         }
-        Ok(())
+        Ok(containerd.label_snapshot(&step.chain, step.source.label()).await?)
     }
 }
 
-fn steps(manifest: &Manifest, diffs: Vec<Digest>) -> Vec<Step> {
-    let chain = chain_ids(&diffs);
-    let below = std::iter::once(String::new()).chain(chain.clone());
-    let layers = manifest.layers.iter().cloned().zip(diffs).zip(below.zip(chain)).enumerate();
-    layers.map(|(index, ((layer, diff), (below, chain)))| Step { index, layer, diff, below, chain }).collect()
+fn steps(image: &ImageRef, manifest: &Manifest, diffs: Vec<Digest>) -> Vec<Step> {
+    let chains = chain_ids(&diffs);
+    let mut steps: Vec<Step> = vec![];
+    for (index, ((layer, diff), chain)) in manifest.layers.iter().zip(diffs).zip(chains).enumerate() {
+        let (below, source) = match steps.last() {
+            Some(below) => (below.chain.clone(), below.source.clone()),
+            None => (String::new(), Source::registry_of(image)),
+        };
+        let source = source.with(&layer.digest);
+        steps.push(Step { index, layer: layer.clone(), diff, below, chain, source });
+    }
+    steps
 }
 
 /// A layer of which nothing is here yet.
