@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Weak};
 
 use flate2::bufread::MultiGzDecoder;
 use mill_local::image::delta::{self, Signature};
@@ -29,6 +30,12 @@ const UNPACK_STEP_BYTES: u64 = 16 << 20;
 
 /// Large enough that system calls don't matter beside hashing.
 const BUFFER_BYTES: usize = 256 << 10;
+
+/// Times that a rebuilt layer may repeat its base. A client sends a layer with more repetitions in full.
+const BASE_COPIES_MAX: u64 = 4;
+
+/// The highest ratio of gzip's format, which bounds a delta's own content as it does an uploaded layer's.
+const GZIP_RATIO_MAX: u64 = 1032;
 
 /// The layers that a node has for a new image.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -62,7 +69,7 @@ impl BlobStore {
         previous: Option<ImageId>,
     ) -> Result<LayerMatches, BlobError> {
         let store = self.clone();
-        self.within(project, move |directory| {
+        self.while_awaited(project, move |directory, caller| {
             files::create_private_directory(directory).map_err(failed(directory))?;
             let mut matches = LayerMatches::default();
             let readable = images.iter().filter_map(|id| Some((id, store.layers_of(id)?)));
@@ -77,7 +84,9 @@ impl BlobStore {
                             });
                         }
                     } else if !matches.found.contains_key(&diff_id)
-                        && store.diff_id_of(&donor, &blob.digest).is_ok_and(|actual| actual == diff_id)
+                        && store
+                            .diff_id_of(&donor, &blob.digest, caller)
+                            .is_ok_and(|actual| actual == diff_id)
                         && claim(&donor, directory, &blob).is_ok()
                     {
                         matches.found.insert(diff_id, blob);
@@ -94,9 +103,9 @@ impl BlobStore {
     /// # Errors
     /// The project has no such blob, or it can't be unpacked.
     pub async fn signature(&self, project: &ProjectName, layer: Digest) -> Result<Signature, BlobError> {
-        self.within(project, move |directory| {
+        self.while_awaited(project, move |directory, caller| {
             unpack(&directory.join(layer.hex()))
-                .and_then(|(_, content)| Signature::of(content))
+                .and_then(|(_, content)| Signature::of(caller.guard(content)))
                 .map_err(unusable(&layer))
         })
         .await
@@ -108,10 +117,11 @@ impl BlobStore {
     /// A blob is missing, the result is another layer, or the disk fails.
     pub async fn patch(&self, project: &ProjectName, patch: Patch) -> Result<BlobDescriptor, BlobError> {
         let store = self.clone();
-        self.within(project, move |directory| {
-            let base = unpack_base(&store.directory_of(&patch.base.project), &patch.base.blob)?;
+        self.while_awaited(project, move |directory, caller| {
+            let base = unpack_base(&store.directory_of(&patch.base.project), &patch.base.blob, caller)?;
             check_room(directory, patch.size)?;
-            let Blob { digest, size } = rebuild(directory, base, &patch).map_err(unusable(&patch.delta))?;
+            let Blob { digest, size } =
+                rebuild(directory, base, &patch, caller).map_err(unusable(&patch.delta))?;
             store.record(&digest, &patch.diff_id).map_err(failed(directory))?;
             files::remove(&directory.join(patch.delta.hex())).map_err(failed(directory))?;
             Ok(BlobDescriptor { media_type: OCI_ZSTD.to_owned(), digest, size })
@@ -122,6 +132,17 @@ impl BlobStore {
     /// Returns the names of a blob's files, as [`Self::files`] lists them.
     pub fn files_of(project: &ProjectName, blob: &Digest) -> [PathBuf; 2] {
         [project.as_str(), DIFF_IDS].map(|directory| Path::new(directory).join(blob.hex()))
+    }
+
+    /// As [`Self::within`], for work that must end when the future is dropped. A small blob can unpack to gigabytes.
+    async fn while_awaited<T: Send + 'static>(
+        &self,
+        project: &ProjectName,
+        work: impl FnOnce(&Path, &Caller) -> Result<T, BlobError> + Send + 'static,
+    ) -> Result<T, BlobError> {
+        let waiting = Arc::new(());
+        let caller = Caller(Arc::downgrade(&waiting));
+        self.within(project, move |directory| work(directory, &caller)).await
     }
 
     /// Lists an image's layers with the diff IDs that its config claims. `None` if this node can't read it.
@@ -144,14 +165,14 @@ impl BlobStore {
         Some(diff_ids.into_iter().zip(blobs).collect())
     }
 
-    fn diff_id_of(&self, directory: &Path, blob: &Digest) -> io::Result<Digest> {
+    fn diff_id_of(&self, directory: &Path, blob: &Digest, caller: &Caller) -> io::Result<Digest> {
         let recorded = fs::read_to_string(self.root.join(DIFF_IDS).join(blob.hex()));
         if let Ok(Ok(diff_id)) = recorded.map(|text| text.parse()) {
             return Ok(diff_id);
         }
 
         let (_, content) = unpack(&directory.join(blob.hex()))?;
-        let diff_id = Blob::of(content)?.digest;
+        let diff_id = Blob::of(caller.guard(content))?.digest;
         self.record(blob, &diff_id)?;
         Ok(diff_id)
     }
@@ -189,8 +210,9 @@ fn unpack(path: &Path) -> io::Result<(&'static str, Box<dyn Read>)> {
 }
 
 /// Unpacks a layer into a file without a name, because a delta reads it in any order.
-fn unpack_base(directory: &Path, base: &Digest) -> Result<File, BlobError> {
-    let (_, mut content) = unpack(&directory.join(base.hex())).map_err(unusable(base))?;
+fn unpack_base(directory: &Path, base: &Digest, caller: &Caller) -> Result<File, BlobError> {
+    let (_, content) = unpack(&directory.join(base.hex())).map_err(unusable(base))?;
+    let mut content = caller.guard(content);
     let mut file =
         BufWriter::with_capacity(BUFFER_BYTES, tempfile::tempfile_in(directory).map_err(failed(directory))?);
     loop {
@@ -202,12 +224,17 @@ fn unpack_base(directory: &Path, base: &Digest) -> Result<File, BlobError> {
 }
 
 /// zstd takes a fraction of gzip's time, here and when containerd unpacks the layer.
-fn rebuild(directory: &Path, base: File, patch: &Patch) -> io::Result<Blob> {
+fn rebuild(directory: &Path, base: File, patch: &Patch, caller: &Caller) -> io::Result<Blob> {
     let delta = File::open(directory.join(patch.delta.hex()))?;
+    let most = base.metadata()?.len() * BASE_COPIES_MAX + delta.metadata()?.len() * GZIP_RATIO_MAX;
+    if patch.size > most {
+        return Err(io::Error::other(format!("this delta and its base can't make more than {most} bytes")));
+    }
+
     let file = tempfile::NamedTempFile::new_in(directory)?;
     let encoder = zstd::Encoder::new(file.as_file(), zstd::DEFAULT_COMPRESSION_LEVEL)?;
     let mut layer = HashingWriter { inner: encoder, hasher: Sha256::new() };
-    delta::apply(delta, base, patch.size, BufWriter::with_capacity(BUFFER_BYTES, &mut layer))?;
+    delta::apply(delta, base, patch.size, BufWriter::with_capacity(BUFFER_BYTES, caller.guard(&mut layer)))?;
     if format!("{:x}", layer.hasher.finalize()) != patch.diff_id.hex() {
         return Err(io::Error::other(format!("the rebuilt layer isn't {}", patch.diff_id)));
     }
@@ -216,6 +243,43 @@ fn rebuild(directory: &Path, base: File, patch: &Patch) -> io::Result<Blob> {
     let blob = Blob::of(file.reopen()?)?;
     file.persist(directory.join(blob.digest.hex()))?;
     Ok(blob)
+}
+
+/// The future that waits for work on another thread.
+struct Caller(Weak<()>);
+
+/// A reader or writer that fails once its caller has left.
+struct Guarded<'a, T> {
+    inner: T,
+    caller: &'a Caller,
+}
+
+impl Caller {
+    const fn guard<T>(&self, inner: T) -> Guarded<'_, T> {
+        Guarded { inner, caller: self }
+    }
+
+    fn check(&self) -> io::Result<()> {
+        self.0.upgrade().map(drop).ok_or_else(|| io::Error::other("it was cancelled"))
+    }
+}
+
+impl<R: Read> Read for Guarded<'_, R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.caller.check()?;
+        self.inner.read(buffer)
+    }
+}
+
+impl<W: Write> Write for Guarded<'_, W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.caller.check()?;
+        self.inner.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.inner.flush()
+    }
 }
 
 struct HashingWriter<W> {
@@ -302,11 +366,32 @@ mod tests {
 
         let files = store.files().await.unwrap().len();
         assert!(store.patch(&shop, Patch { diff_id: digest(&old), ..patch.clone() }).await.is_err());
+        assert!(store.patch(&shop, Patch { size: 1 << 20, ..patch.clone() }).await.is_err());
         assert_eq!(store.files().await.unwrap().len(), files);
 
         let blob = store.patch(&shop, patch.clone()).await.unwrap();
         assert_eq!(store.read(&shop, &patch.delta, 0).await.unwrap(), None);
         let stored = store.read(&shop, &blob.digest, 0).await.unwrap().unwrap();
         assert_eq!((zstd::decode_all(&*stored).unwrap(), digest(&stored)), (new, blob.digest));
+    }
+
+    #[tokio::test]
+    async fn work_ends_when_its_caller_leaves() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = BlobStore::in_directory(directory.path());
+        let shop = "shop".parse().unwrap();
+        let (begin, begun) = tokio::sync::oneshot::channel();
+        let (end, ended) = tokio::sync::oneshot::channel();
+        let work = store.while_awaited(&shop, |_, caller| {
+            begin.send(()).unwrap();
+            end.send(io::copy(&mut caller.guard(io::repeat(0).take(1 << 40)), &mut io::sink())).unwrap();
+            Ok(())
+        });
+
+        tokio::select! {
+            _ = work => panic!("the work has ended early"),
+            _ = begun => {}
+        }
+        assert_eq!(ended.await.unwrap().unwrap_err().to_string(), "it was cancelled");
     }
 }
