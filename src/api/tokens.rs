@@ -7,7 +7,9 @@ use std::net::{IpAddr, SocketAddr};
 use mill_model::grant::Grant;
 use mill_model::{ProjectName, ProjectPattern, Projects, Role, RoleName, Timestamp, TokenId, TokenName};
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::{Map, Value, json};
 
 use crate::access::Access;
 use crate::client::{Api, ClientError};
@@ -82,6 +84,9 @@ pub struct TokenInfo {
     /// The limits of a project-scoped token within its projects.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub grant: Option<Grant>,
+    /// The limits that its grant doesn't set.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unlimited: Vec<String>,
 }
 
 /// Last use of a token.
@@ -114,8 +119,8 @@ pub struct CreateToken {
     /// Number of machines that a join token will admit; absent if unlimited. A machine that asks again counts once.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub uses: Option<u32>,
-    /// The limits of a project-scoped token within its projects.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// The limits of a project-scoped token within its projects. An unknown limit is refused.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "grant_with_known_limits")]
     pub grant: Option<Grant>,
 }
 
@@ -202,6 +207,30 @@ pub fn scope(
     named.chain(patterns.iter().cloned()).collect()
 }
 
+/// Lists the limits that a grant doesn't set.
+pub fn absent_limits(grant: &Grant) -> Vec<String> {
+    let present = json!(grant);
+    limit_names().into_iter().filter(|name| present.get(name).is_none()).collect()
+}
+
+fn limit_names() -> Vec<String> {
+    let schema = schemars::schema_for!(Grant);
+    schema.get("properties").and_then(Value::as_object).into_iter().flat_map(Map::keys).cloned().collect()
+}
+
+/// A misspelled limit would be no limit. [`Grant`] itself accepts unknown fields, because a newer server may send them.
+fn grant_with_known_limits<'de, D: Deserializer<'de>>(input: D) -> Result<Option<Grant>, D::Error> {
+    let Some(fields) = Option::<Map<String, Value>>::deserialize(input)? else { return Ok(None) };
+    let known = limit_names();
+    if let Some(unknown) = fields.keys().find(|name| !known.contains(name)) {
+        return Err(D::Error::custom(format!(
+            "unknown limit `{unknown}`, expected one of {}",
+            known.join(", ")
+        )));
+    }
+    serde_json::from_value(Value::Object(fields)).map(Some).map_err(D::Error::custom)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -227,6 +256,7 @@ mod tests {
         let info = TokenInfo {
             ca_expires_at: None,
             grant: None,
+            unlimited: vec![],
             id: TokenId(2),
             name: "ci".parse().unwrap(),
             role: RoleName::Viewer,
@@ -244,5 +274,22 @@ mod tests {
         let text = serde_json::to_string(&created).unwrap();
         assert!(text.contains("mill_t_0707") && text.contains(r#""name":"ci""#));
         assert_eq!(serde_json::from_str::<CreatedToken>(&text).unwrap(), created);
+    }
+
+    #[test]
+    fn grant_with_an_unknown_limit_is_refused() {
+        let read =
+            |grant: Value| serde_json::from_value::<CreateToken>(json!({"role": "deployer", "grant": grant}));
+        for name in ["memroy", "cpus"] {
+            let error = read(json!({"pids": 1, name: 1})).unwrap_err().to_string();
+            assert!(
+                error.contains(&format!("unknown limit `{name}`")) && error.contains("memory"),
+                "{error}"
+            );
+        }
+
+        assert_eq!(read(Value::Null).unwrap().grant, None);
+        let absent = absent_limits(&read(json!({"pids": 1})).unwrap().grant.unwrap());
+        assert!(absent.contains(&"memory".to_owned()) && !absent.contains(&"pids".to_owned()), "{absent:?}");
     }
 }

@@ -49,8 +49,11 @@ async fn refuses(client: &Client, line: &str, reason: &str) {
 fn preview_token_stays_within_its_grant() {
     run_test(async || {
         let node = only_node().await;
-        let ci = with_preview_token(&node, "").await;
+        let ci = with_preview_token(&node, "--name previews").await;
         node.api().set_secret(&"stripe".parse().unwrap(), SecretBox::new(b"live".to_vec())).await.unwrap();
+
+        let token = Client::on_node(&node).expect("inspect token:previews --json", Exit::Ok).await;
+        assert!(token.contains("unlimited") && token.contains("node_labels"), "{token}");
 
         assert!(ci.expect(PREVIEW, Exit::Ok).await.contains("it is deleted with its data at"));
         assert!(ci.expect("inspect notes-pr-1/web", Exit::Ok).await.contains(&BUDGETED_MEMORY.0.to_string()));

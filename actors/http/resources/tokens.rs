@@ -56,6 +56,7 @@ async fn list(Call { server, .. }: Call) -> Answer<Vec<TokenInfo>> {
 
 /// Returns the data of a token that users may see.
 pub(super) fn info(server: &Server, token: &mill_fsm::Token) -> TokenInfo {
+    let grant = (!token.grant.is_unlimited()).then(|| Grant::clone(&token.grant));
     TokenInfo {
         id: token.id,
         name: token.name.clone(),
@@ -68,7 +69,8 @@ pub(super) fn info(server: &Server, token: &mill_fsm::Token) -> TokenInfo {
         expired: token.is_expired(server.now()),
         ca_expires_at: expiry::end_of_ca(&server.cluster(), token),
         uses_left: token.uses_left,
-        grant: (!token.grant.is_unlimited()).then(|| Grant::clone(&token.grant)),
+        unlimited: grant.as_ref().map(tokens::absent_limits).unwrap_or_default(),
+        grant,
         last_used: server.guard.last_used(token.id),
     }
 }

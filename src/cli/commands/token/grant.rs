@@ -110,9 +110,7 @@ pub(super) fn describe(grant: &Grant) -> String {
     ];
     let mut text = "Limits:\n".to_owned();
     for (name, value) in rows {
-        if let Some(value) = value {
-            let _ = writeln!(text, "  {name:<16}{value}");
-        }
+        let _ = writeln!(text, "  {name:<16}{}", value.as_deref().unwrap_or("unlimited"));
     }
     text
 }
