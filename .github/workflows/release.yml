@@ -140,7 +140,9 @@ jobs:
         with:
           name: dist
       - run: sha256sum --check SHA256SUMS
-      - uses: actions/attest-build-provenance@v3
+      # A private repository has attestations only with GitHub's Enterprise plan.
+      - if: ${{ !github.event.repository.private }}
+        uses: actions/attest-build-provenance@v3
         with:
           subject-checksums: SHA256SUMS
       - run: gh release create "$GITHUB_REF_NAME" --verify-tag --notes "CHANGELOG.md lists the changes and upgrade steps." ./*
