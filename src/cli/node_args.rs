@@ -59,7 +59,7 @@ pub struct NodeArgs {
     #[arg(long, value_name = "[HOST=]MIRROR,…", alias = "registry-mirror")]
     pub registry_mirrors: Option<String>,
 
-    /// Host devices that deployers may add to containers: `/dev/fuse,/dev/net/tun`. Other devices require an admin
+    /// Host devices and CDI kinds that deployers may add to containers: `/dev/fuse,nvidia.com/gpu`. Other devices require an admin
     /// [env: MILL_ALLOW_DEVICES]
     #[arg(long, value_name = "PATH,…")]
     pub allow_devices: Option<String>,

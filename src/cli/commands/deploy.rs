@@ -43,8 +43,8 @@ pub(crate) struct DeployArgs {
     #[arg(short, long)]
     yes: bool,
 
-    /// Monitor the new replicas after the rollout, and roll back the whole deploy if one fails or their error rate
-    /// rises (2m if no duration is given)
+    /// Monitor the new replicas after the rollout, and roll back if one fails or their error rate rises (2m if no duration is
+    /// given). Other services that write to a volume keep their new version
     #[arg(long, value_name = "DURATION", num_args = 0..=1, default_missing_value = "2m", value_parser = humantime::parse_duration, conflicts_with_all = ["attach", "cancel"])]
     watch: Option<Duration>,
 

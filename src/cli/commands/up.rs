@@ -38,8 +38,8 @@ pub(crate) struct UpArgs {
     #[command(flatten)]
     options: UpOptions,
 
-    /// Monitor the new replicas after the rollout, and roll back the whole deploy if one fails or their error rate
-    /// rises (2m if no duration is given). Unlike Compose's `--watch`, it doesn't sync files
+    /// Monitor the new replicas after the rollout, and roll back if one fails or their error rate rises (2m if no duration is
+    /// given). Other services that write to a volume keep their new version. Unlike Compose's `--watch`, it doesn't sync files
     #[arg(long, value_name = "DURATION", num_args = 0..=1, default_missing_value = "2m", value_parser = humantime::parse_duration)]
     watch: Option<Duration>,
 

@@ -39,7 +39,7 @@ pub(crate) const KEYS: &[Key] = keys! {
         "name" Text, Honoured("Characters that aren't valid in a host name become `-`.");
         "include" Maps(Keys(&["path"])), Honoured("Local files only.");
         "networks" Named(No), Honoured("See [Networks](compose-services.md#networks).");
-        "x-mill" Any, Honoured("`availability`, `network`, `lifecycle`, `docker-socket` and `proxy-labels` apply to all services. For `context` and `environments`, see [Environments and previews](../guides/environments.md). Other keys are ignored.");
+        "x-mill" Any, Honoured("`availability`, `network`, `lifecycle`, `docker-socket` and `proxy-labels` apply to all services. For `context` and `environments`, see [Environments and previews](../guides/environments.md). A misspelling of these is an error, and other keys get a warning.");
         "version" Text, Ignored;
         "models" Any, Ignored;
     }
