@@ -216,7 +216,13 @@ fi
 exec /usr/local/pgsql/bin/postgres -D $data -c listen_addresses='*'
 "#;
 
+/// The JIT compiler, Perl's library, translations and manuals are two thirds of the image. An emulated CPU would unpack them for minutes.
+const UNUSED_BY_POSTGRES: &str = "usr/lib/*/libLLVM* usr/lib/*/libz3* usr/lib/postgresql/*/lib/llvmjit* usr/lib/postgresql/*/lib/bitcode \
+    usr/lib/*/perl usr/share/perl usr/share/locale usr/share/i18n usr/share/doc usr/share/man";
+
 fn finish_postgres(root: &Path) -> Result<(), Failed> {
+    Tool::new("sh").args(["-c", &format!(r#"cd "$0" && rm -rf {UNUSED_BY_POSTGRES}"#)]).args([root]).run()?;
+
     let versions = root.join("usr/lib/postgresql");
     let mut versions = fs::read_dir(versions).or_fail("postgres' versions")?;
     let version = versions.next().or_fail("a version of postgres")?.or_fail("a version of postgres")?;

@@ -11,7 +11,7 @@ use super::tool::Tool;
 use super::{Context as _, Failed, application_images, debian, images, systemd_machine};
 
 /// Version of the image build. It changes when images are built differently, so that earlier ones aren't used.
-pub(super) const IMAGES_VERSION: u32 = 10;
+pub(super) const IMAGES_VERSION: u32 = 11;
 
 /// A registry's storage with all images: found from an earlier run with the same programs, else filled.
 pub(super) fn prepare_images(setup: &Setup) -> Result<PathBuf, Failed> {
