@@ -49,7 +49,7 @@ fn throughput(primary: &Guest, secondary: &Guest) -> Result<(), Failed> {
         guest.shell(&format!("{TOOLS}; PEER={}; {BARE_DRBD}", peer.address()))?;
     }
     primary.shell(&format!("{TOOLS}; {MOUNT_BARE}"))?;
-    let node = format!(r#"node "{}""#, primary.name());
+    let node = format!(r#"place {{ node "{}" }}"#, primary.name());
     deploy(primary, PROJECTS[1], &format!("{node}; {VOLUME}"))?;
     deploy(primary, PROJECTS[2], &format!(r#"{node}; mount "/var/lib/bare" path="/var/lib/postgresql""#))?;
     until("the bare DRBD is in sync", WITHIN, || {
@@ -106,7 +106,11 @@ service "db" {{
     );
     let file = guest.mill.home().join("mill.kdl");
     std::fs::write(&file, config).or_fail("a config file")?;
-    guest.mill.ok(&["deploy", "-f", text(&file)?, "--allow-mount=db=/var/lib/bare"]).map(drop)
+    let mut command = vec!["deploy", "-f", text(&file)?];
+    if storage.contains("/var/lib/bare") {
+        command.push("--allow-mount=db=/var/lib/bare");
+    }
+    guest.mill.ok(&command).map(drop)
 }
 
 fn wait_for_answer(guest: &Guest, port: u16) -> Result<(), Failed> {
