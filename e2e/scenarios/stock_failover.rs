@@ -32,17 +32,20 @@ const WITHIN: Duration = Duration::from_secs(1800);
 fn run(mut servers: StockServers) -> Result<(), Failed> {
     let logins = servers.all.iter().map(|server| server.login.as_str());
     servers.laptop.ok(&["init", "--yes"].into_iter().chain(logins).collect::<Vec<_>>())?;
+    for server in &servers.all {
+        server.run("firewall-cmd --add-port=5432/tcp; firewall-cmd --permanent --add-port=5432/tcp")?;
+    }
     write(&servers.laptop.home().join(".env"), format!("REGISTRY={}\n", servers.registry.address()))?;
     deploy(&servers, "")?;
     let ledger = Ledger::start(Database::Postgres, (0..3).map(address));
     ledger.check(WITHIN)?;
-    store(&servers, "before the mirror")?;
+    store("before-the-mirror")?;
 
     deploy(&servers, "x-mill: {availability: high}")?;
     let primary = wait_for_mirrors(&servers)?;
-    has_stored(&servers, 0, "before the mirror")?;
+    has_stored(0, "before-the-mirror")?;
     servers.all[usize::from(primary)].run("ip -details link show mill0 | grep wireguard")?;
-    store(&servers, "before the power cut")?;
+    store("before-the-power-cut")?;
     ledger.check(WITHIN)?;
 
     let begun = Instant::now();
@@ -54,7 +57,7 @@ fn run(mut servers: StockServers) -> Result<(), Failed> {
     })?;
     let took = begun.elapsed();
     ledger.check(WITHIN)?;
-    has_stored(&servers, survivor, "before the power cut")?;
+    has_stored(survivor, "before-the-power-cut")?;
     writeln!(
         io::stdout(),
         "    PostgreSQL answered after {took:.0?}, with all of {} commits",
@@ -77,7 +80,7 @@ fn run(mut servers: StockServers) -> Result<(), Failed> {
     server.run("systemd-run --on-active=1 --timer-property=AccuracySec=1s systemctl poweroff")?;
     server.wait_for_power_off()?;
     ledger.check(WITHIN)?;
-    has_stored(&servers, (switched + 1) % 3, "before the power cut")
+    has_stored((switched + 1) % 3, "before-the-power-cut")
 }
 
 fn deploy(servers: &StockServers, setting: &str) -> Result<(), Failed> {
@@ -99,16 +102,17 @@ fn wait_for_mirrors(servers: &StockServers) -> Result<u8, Failed> {
     })
 }
 
-/// Saves a note as an upload, and in Redis.
-fn store(servers: &StockServers, note: &str) -> Result<(), Failed> {
-    let upload = format!("echo {note} >/uploads/note && sync /uploads/note /uploads");
-    servers.laptop.ok(&["exec", "web", "--", "sh", "-c", &upload])?;
-    servers.laptop.ok(&["exec", "cache", "redis-cli", "set", "note", note]).map(drop)
+/// Has the application save a note as an upload, and in Redis.
+fn store(note: &str) -> Result<(), Failed> {
+    answers(0, &format!("?{note}"), &format!("+OK\nupload={note} cache={note}"))
 }
 
-/// Asks for the upload through a node's ingress, and Redis by its name.
-fn has_stored(servers: &StockServers, node: u8, note: &str) -> Result<(), Failed> {
-    until_output(note, || Ok(http::get((address(node), 80).into(), "/note")?.body))?;
-    let ask = "(echo get note; sleep 2) | nc cache 6379";
-    until_output(note, || Ok(servers.laptop.ok(&["exec", "web", "--", "sh", "-c", ask])?.out))
+fn has_stored(node: u8, note: &str) -> Result<(), Failed> {
+    answers(node, "", &format!("upload={note} cache={note}"))
+}
+
+/// It uses HTTP, because `mill exec` takes too long to start a process on a slow emulated CPU.
+fn answers(node: u8, query: &str, wanted: &str) -> Result<(), Failed> {
+    let path = format!("/cgi-bin/note{query}");
+    until_output(wanted, || Ok(http::get((address(node), 80).into(), &path)?.body))
 }

@@ -2,7 +2,23 @@ name: shop
 services:
   web:
     image: ${REGISTRY}/busybox:debian
-    command: httpd -f -p 80 -h /uploads
+    command:
+      - sh
+      - -c
+      - |
+        mkdir -p /www/cgi-bin
+        cat >/www/cgi-bin/note <<'END'
+        #!/bin/sh
+        ask() { (echo "$$1"; sleep 1) | nc cache 6379 | tail -1 | tr -d '\r'; }
+        printf 'Content-Type: text/plain\r\n\r\n'
+        if [ -n "$$QUERY_STRING" ]; then
+          echo "$$QUERY_STRING" >/uploads/note && sync /uploads/note /uploads || exit
+          ask "set note $$QUERY_STRING"
+        fi
+        echo "upload=$$(cat /uploads/note) cache=$$(ask 'get note')"
+        END
+        chmod +x /www/cgi-bin/note
+        exec httpd -f -p 80 -h /www
     stop_signal: SIGKILL
     ports: ["80:80"]
     volumes: ["uploads:/uploads"]
