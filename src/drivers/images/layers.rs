@@ -105,7 +105,7 @@ impl BlobStore {
     pub async fn signature(&self, project: &ProjectName, layer: Digest) -> Result<Signature, BlobError> {
         self.while_awaited(project, move |directory, caller| {
             unpack(&directory.join(layer.hex()))
-                .and_then(|(_, content)| Signature::of(caller.guard(content)))
+                .and_then(|(_, content)| Signature::of(caller.cancellable(content)))
                 .map_err(unusable(&layer))
         })
         .await
@@ -172,7 +172,7 @@ impl BlobStore {
         }
 
         let (_, content) = unpack(&directory.join(blob.hex()))?;
-        let diff_id = Blob::of(caller.guard(content))?.digest;
+        let diff_id = Blob::of(caller.cancellable(content))?.digest;
         self.record(blob, &diff_id)?;
         Ok(diff_id)
     }
@@ -212,7 +212,7 @@ fn unpack(path: &Path) -> io::Result<(&'static str, Box<dyn Read>)> {
 /// Unpacks a layer into a file without a name, because a delta reads it in any order.
 fn unpack_base(directory: &Path, base: &Digest, caller: &Caller) -> Result<File, BlobError> {
     let (_, content) = unpack(&directory.join(base.hex())).map_err(unusable(base))?;
-    let mut content = caller.guard(content);
+    let mut content = caller.cancellable(content);
     let mut file =
         BufWriter::with_capacity(BUFFER_BYTES, tempfile::tempfile_in(directory).map_err(failed(directory))?);
     loop {
@@ -234,7 +234,12 @@ fn rebuild(directory: &Path, base: File, patch: &Patch, caller: &Caller) -> io::
     let file = tempfile::NamedTempFile::new_in(directory)?;
     let encoder = zstd::Encoder::new(file.as_file(), zstd::DEFAULT_COMPRESSION_LEVEL)?;
     let mut layer = HashingWriter { inner: encoder, hasher: Sha256::new() };
-    delta::apply(delta, base, patch.size, BufWriter::with_capacity(BUFFER_BYTES, caller.guard(&mut layer)))?;
+    delta::apply(
+        delta,
+        base,
+        patch.size,
+        BufWriter::with_capacity(BUFFER_BYTES, caller.cancellable(&mut layer)),
+    )?;
     if format!("{:x}", layer.hasher.finalize()) != patch.diff_id.hex() {
         return Err(io::Error::other(format!("the rebuilt layer isn't {}", patch.diff_id)));
     }
@@ -249,14 +254,14 @@ fn rebuild(directory: &Path, base: File, patch: &Patch, caller: &Caller) -> io::
 struct Caller(Weak<()>);
 
 /// A reader or writer that fails once its caller has left.
-struct Guarded<'a, T> {
+struct CancellableStream<'a, T> {
     inner: T,
     caller: &'a Caller,
 }
 
 impl Caller {
-    const fn guard<T>(&self, inner: T) -> Guarded<'_, T> {
-        Guarded { inner, caller: self }
+    const fn cancellable<T>(&self, inner: T) -> CancellableStream<'_, T> {
+        CancellableStream { inner, caller: self }
     }
 
     fn check(&self) -> io::Result<()> {
@@ -264,14 +269,14 @@ impl Caller {
     }
 }
 
-impl<R: Read> Read for Guarded<'_, R> {
+impl<R: Read> Read for CancellableStream<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.caller.check()?;
         self.inner.read(buffer)
     }
 }
 
-impl<W: Write> Write for Guarded<'_, W> {
+impl<W: Write> Write for CancellableStream<'_, W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.caller.check()?;
         self.inner.write(bytes)
@@ -384,7 +389,8 @@ mod tests {
         let (end, ended) = tokio::sync::oneshot::channel();
         let work = store.while_awaited(&shop, |_, caller| {
             begin.send(()).unwrap();
-            end.send(io::copy(&mut caller.guard(io::repeat(0).take(1 << 40)), &mut io::sink())).unwrap();
+            end.send(io::copy(&mut caller.cancellable(io::repeat(0).take(1 << 40)), &mut io::sink()))
+                .unwrap();
             Ok(())
         });
 
