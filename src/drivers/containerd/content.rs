@@ -53,6 +53,7 @@ impl Containerd {
     /// [`BlobWriter::offset`] is where to go on.
     pub(crate) async fn write_blob(
         &self,
+        registry: &str,
         digest: &Digest,
         size: u64,
     ) -> Result<Option<BlobWriter>, RuntimeError> {
@@ -61,7 +62,7 @@ impl Containerd {
         let total = i64::try_from(size).map_err(|_| RuntimeError::Malformed { asked })?;
         let first = api::WriteContentRequest {
             action: api::WriteAction::Stat.into(),
-            r#ref: reference(digest),
+            r#ref: reference(registry, digest),
             total,
             expected: digest.to_string(),
             ..Default::default()
@@ -83,8 +84,8 @@ impl Containerd {
     }
 
     /// Throws away what was written of a blob that isn't whole.
-    pub(crate) async fn abort_blob(&self, digest: &Digest) -> Result<(), RuntimeError> {
-        let request = api::AbortRequest { r#ref: reference(digest) };
+    pub(crate) async fn abort_blob(&self, registry: &str, digest: &Digest) -> Result<(), RuntimeError> {
+        let request = api::AbortRequest { r#ref: reference(registry, digest) };
         let result = self.call("drop a blob's beginning", self.content().abort(request)).await;
         RuntimeError::unless_not_found(result).map(|_| ())
     }
@@ -110,10 +111,10 @@ impl Containerd {
     }
 }
 
-/// Returns one reference per digest, so that the next pull of the blob resumes at the point at which the last one
-/// stopped.
-fn reference(digest: &Digest) -> String {
-    format!("mill-{digest}")
+/// Names a download, so that the next pull resumes it. A pull from another registry doesn't, or that registry would only need to know
+/// the end of a private blob.
+fn reference(registry: &str, digest: &Digest) -> String {
+    format!("mill-{registry}-{digest}")
 }
 
 /// A blob being written. Dropping it keeps what was written, for the next writer.

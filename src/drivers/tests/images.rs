@@ -116,21 +116,25 @@ async fn one_image_is_pulled_under_several_names_at_once() {
 }
 
 #[tokio::test]
-async fn digest_of_a_pushed_image_is_not_pulled_from_a_registry_that_lacks_it() {
+async fn stored_image_is_not_given_to_a_repository_that_lacks_it() {
     let host = Host::start().await;
     let image = host.image(&LAYERED).await.untagged();
-    let digest = image.digest.as_ref().unwrap();
-    let tagged = std::process::Command::new("ctr")
-        .arg("--address")
-        .arg(host.socket())
-        .args(["--namespace", "mill", "images", "tag"])
-        .args([image.to_string(), format!("mill.local/shop/web@{digest}")])
-        .output()
-        .unwrap();
-    assert!(tagged.status.success(), "{tagged:?}");
-    let absent = ImageRef { repository: "absent".to_owned(), ..image.clone() };
-    store(&host).pull(&absent, &|_| {}).await.unwrap_err();
-    assert_eq!(store(&host).list().await.unwrap().len(), 2);
+    let absent = ImageRef { repository: "absent".to_owned(), ..image };
+    let error = store(&host).pull(&absent, &|_| {}).await.unwrap_err();
+    assert!(matches!(error, PullError::NoSuchImage { .. }), "{error:?}");
+    assert_eq!(store(&host).list().await.unwrap().len(), 1);
+}
+
+#[tokio::test]
+async fn download_is_not_resumed_from_another_registry() {
+    let host = Host::start().await;
+    let broken = Faulty::start(layout(&host), Faults { cut_always: Some(30), ..Faults::default() }).await;
+    pull(&store(&host), &broken.image()).await.unwrap_err();
+
+    let other = Faulty::start(layout(&host), Faults::default()).await;
+    pull(&store(&host), &other.image()).await.unwrap();
+    let requests = other.requests();
+    assert!(!requests.iter().any(|request| request.contains("bytes=")), "{requests:?}");
 }
 
 #[tokio::test]

@@ -4,7 +4,7 @@ use std::pin::pin;
 
 use bytes::{Bytes, BytesMut};
 use containerd_client::tonic::Code;
-use mill_model::{Digest, ImageRef, limits};
+use mill_model::{ImageRef, limits};
 use tokio::sync::{OwnedMutexGuard, watch};
 
 use super::SharedStore;
@@ -79,10 +79,10 @@ impl SharedStore {
         // What an earlier process left may be what is wrong: once more from the start.
         let PullError::DigestMismatch { .. } = error else { return Err(error) };
         self.suspect(&wanted.blob.digest);
-        containerd.abort_blob(&wanted.blob.digest).await?;
+        containerd.abort_blob(&wanted.image.registry, &wanted.blob.digest).await?;
         match self.fetch_once(containerd, getting).await {
             Err(mismatch @ PullError::DigestMismatch { .. }) => {
-                containerd.abort_blob(&wanted.blob.digest).await?;
+                containerd.abort_blob(&wanted.image.registry, &wanted.blob.digest).await?;
                 Err(mismatch)
             }
             other => other,
@@ -107,7 +107,7 @@ impl SharedStore {
         let Descriptor { digest, size, .. } = wanted.blob;
         let source = Source::registry_of(wanted.image);
         let is_layer = wanted.layer.is_some();
-        let Some(mut writer) = open(containerd, digest, *size).await? else {
+        let Some(mut writer) = open(containerd, wanted).await? else {
             if is_layer && !source.is_among(&containerd.blob_labels(digest).await?) {
                 self.verify_at_origin(wanted).await?;
                 containerd.label_blob(digest, source.label()).await?;
@@ -183,16 +183,14 @@ impl SharedStore {
 }
 
 /// Opens the blob for writing. A beginning that is longer than the blob is thrown away.
-async fn open(
-    containerd: &Containerd,
-    digest: &Digest,
-    size: u64,
-) -> Result<Option<BlobWriter>, RuntimeError> {
-    match containerd.write_blob(digest, size).await? {
-        Some(writer) if writer.offset() > size => {
+async fn open(containerd: &Containerd, wanted: BlobFetch<'_>) -> Result<Option<BlobWriter>, RuntimeError> {
+    let registry = &wanted.image.registry;
+    let Descriptor { digest, size, .. } = wanted.blob;
+    match containerd.write_blob(registry, digest, *size).await? {
+        Some(writer) if writer.offset() > *size => {
             drop(writer);
-            containerd.abort_blob(digest).await?;
-            containerd.write_blob(digest, size).await
+            containerd.abort_blob(registry, digest).await?;
+            containerd.write_blob(registry, digest, *size).await
         }
         other => Ok(other),
     }

@@ -11,7 +11,7 @@ use tokio::sync::{mpsc, watch};
 
 use super::fetch::BlobFetch;
 use super::source::Source;
-use super::{BYTES_LABEL, CHAIN_LABEL, CONFIG_LABEL, SharedStore, labels, record_name, stored, unusable};
+use super::{BYTES_LABEL, CHAIN_LABEL, CONFIG_LABEL, SharedStore, labels, record_name, unusable};
 use crate::containerd::{Commit, Containerd, RuntimeError, SNAPSHOTTER};
 use crate::images::config::{self, chain_ids};
 use crate::images::manifest::{Descriptor, Document, Manifest, Platform, choose, read};
@@ -109,24 +109,17 @@ impl SharedStore {
         }
     }
 
-    /// A document: from the store if an earlier pull got that far, else from the registry.
+    /// Reads a document from the store if the image's repository has served it before, and otherwise from there. A digest is no proof
+    /// of access: a user can write any in a config, and any registry can name one in a tag or an index.
     async fn document(&self, pull: &Pull<'_>, digest: &Digest) -> Result<RawManifest, PullError> {
-        let here = self.containerd.read_blob(digest, limits::MANIFEST_BYTES_MAX).await;
-        match RuntimeError::unless_not_found(here)? {
-            Some(body) if !self.is_of_other_pushed_image(pull.image, digest).await? => {
-                Ok(RawManifest { digest: digest.clone(), media_type: None, body })
+        let labels = RuntimeError::unless_not_found(pull.containerd.blob_labels(digest).await)?;
+        if labels.is_some_and(|labels| Source::repository_of(pull.image).is_among(&labels)) {
+            let stored = pull.containerd.read_blob(digest, limits::MANIFEST_BYTES_MAX).await;
+            if let Some(body) = RuntimeError::unless_not_found(stored)? {
+                return Ok(RawManifest { digest: digest.clone(), media_type: None, body });
             }
-            _ => self.remote_manifest(pull.image, digest).await,
         }
-    }
-
-    /// A pushed image is private to its project, and its digest is no proof of access: any registry can name it in a tag or
-    /// an index. So the origin of an image with another name must have the manifest itself.
-    async fn is_of_other_pushed_image(&self, image: &ImageRef, digest: &Digest) -> Result<bool, PullError> {
-        let records = self.records().await?;
-        let same = records.iter().filter_map(stored).filter(|other| other.digest == *digest);
-        let mut owners = same.filter_map(|other| other.image.pushed_repository());
-        Ok(owners.any(|owner| Some(owner) != image.pushed_repository()))
+        self.remote_manifest(pull.image, digest).await
     }
 
     /// Gets and unpacks what isn't unpacked yet; answers the name of the topmost snapshot.
@@ -281,10 +274,11 @@ async fn keep_manifest(
 async fn keep_document(
     pull: &Pull<'_>,
     given: &RawManifest,
-    labels: HashMap<String, String>,
+    mut labels: HashMap<String, String>,
 ) -> Result<Layer, PullError> {
+    labels.extend(Source::repository_of(pull.image).label());
     let size = given.body.len() as u64;
-    match pull.containerd.write_blob(&given.digest, size).await? {
+    match pull.containerd.write_blob(&pull.image.registry, &given.digest, size).await? {
         Some(mut writer) => {
             let written = usize::try_from(writer.offset()).unwrap_or(usize::MAX);
             let rest = given.body.get(written..).unwrap_or_default();

@@ -14,13 +14,17 @@ use crate::containerd::Labels;
 use crate::images::PullError;
 use crate::images::config::sha256;
 
-/// Identifies a registry, and optionally the blobs of an image's lowest layers in it.
+/// Identifies a registry, and optionally a repository or the blobs of an image's lowest layers in it.
 #[derive(Clone)]
 pub(super) struct Source(String);
 
 impl Source {
     pub(super) fn registry_of(image: &ImageRef) -> Self {
         Self(sha256(image.registry.as_bytes()))
+    }
+
+    pub(super) fn repository_of(image: &ImageRef) -> Self {
+        Self(sha256(format!("{}/{}", image.registry, image.repository).as_bytes()))
     }
 
     /// Adds the next layer.
