@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::ImageRef;
 
-/// The image that Buildah's maintainers publish.
-pub const DEFAULT_IMAGE: &str = "quay.io/buildah/stable:latest";
+/// The image that Buildah's maintainers publish. With `latest`, a new release of Buildah could break a cluster's builds.
+pub const DEFAULT_IMAGE: &str = "quay.io/buildah/stable:v1.43";
 
 /// The directory in a builder's container that outlives it.
 pub const CACHE_PATH: &str = "/mill/cache";
