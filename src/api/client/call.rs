@@ -49,8 +49,12 @@ pub(super) async fn whole(
     timings: &Timings,
     request: &Request<'_>,
 ) -> Result<Bytes, ClientError> {
-    let (_sender, body) = open(transport, timings, request).await?;
-    collect(transport, body).await
+    let (sender, body) = open(transport, timings, request).await?;
+    let body = collect(transport, body).await?;
+    if let Some(addresses) = transport.addresses() {
+        addresses.release(sender);
+    }
+    Ok(body)
 }
 
 impl<'a> Request<'a> {
@@ -95,6 +99,10 @@ async fn ask_nodes_in_turn(
         }
         let refused = refused(transport, response).await?;
         let may_turn = refused.is_unavailable() && request.may_be_repeated();
+        // A node may refuse a large body without reading it, and then closes the connection.
+        if let Some(addresses) = addresses.filter(|_| request.body.is_none()) {
+            addresses.release(sender);
+        }
         if !may_turn || !addresses.is_some_and(|addresses| addresses.turn(turns)) {
             return Err(refused);
         }

@@ -10,6 +10,7 @@ mod archive;
 mod call;
 mod error;
 mod exec;
+mod idle;
 mod relay;
 mod stream;
 #[cfg(test)]
@@ -75,9 +76,10 @@ impl Api {
     /// The CA's certificate can't be used.
     pub fn remote(at: impl Into<Addresses>, token: Token, trust: &Trust) -> Result<Self, TrustError> {
         let config = Arc::new(trust.client_config()?);
-        let addresses = at.into();
+        let mut addresses = at.into();
         let mut timings = Timings::default();
         if addresses.uses_ssh() {
+            addresses.reuse_connections();
             timings.api_next_node = SSH_NEXT_NODE;
             timings.api_connect_deadline += SSH_LOGIN;
             timings.api_read_deadline += SSH_LOGIN;

@@ -22,7 +22,8 @@ use tokio_rustls::client::TlsStream;
 
 use super::address::Address;
 use super::error::ClientError;
-use super::transport::Stream;
+use super::idle::IdleConnections;
+use super::transport::{Sender, Stream};
 use crate::trust::SERVER_NAME;
 
 /// Marker for "no node has answered yet".
@@ -37,6 +38,8 @@ pub struct Addresses {
     current: AtomicUsize,
     answered: AtomicUsize,
     ssh_sockets: Option<PathBuf>,
+    /// `None` if each call connects again, and so finds out at once that its node is gone.
+    idle: Option<IdleConnections>,
 }
 
 impl From<Address> for Addresses {
@@ -55,6 +58,7 @@ impl Addresses {
             current: AtomicUsize::new(0),
             answered: AtomicUsize::new(NOBODY),
             ssh_sockets: None,
+            idle: None,
         }
     }
 
@@ -66,6 +70,20 @@ impl Addresses {
 
     pub fn uses_ssh(&self) -> bool {
         self.first.ssh.is_some() || self.others.iter().any(|other| other.ssh.is_some())
+    }
+
+    pub(super) fn reuse_connections(&mut self) {
+        self.idle = Some(IdleConnections::default());
+    }
+
+    pub(super) fn release(&self, sender: Sender) {
+        if let Some(idle) = &self.idle {
+            idle.put(self.current.load(Relaxed), sender);
+        }
+    }
+
+    pub(super) async fn idle_connection(&self) -> Option<Sender> {
+        self.idle.as_ref()?.take(self.current.load(Relaxed)).await
     }
 
     pub(super) fn current(&self) -> &Address {

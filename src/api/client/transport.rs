@@ -1,4 +1,4 @@
-//! A connection per call, over the local socket or TLS.
+//! Opens connections, over the local socket or TLS.
 
 use std::fmt;
 use std::io;
@@ -128,6 +128,9 @@ impl Transport {
                 self.shake_hands(dial().await.map_err(unreachable)?).await
             }
             Self::Tls { addresses, config, token, on_new_ca } => {
+                if let Some(sender) = addresses.idle_connection().await {
+                    return Ok(sender);
+                }
                 let stream = addresses.connect(config, timings).await?;
                 let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
                 if let Some(current) = token.as_ref().and_then(|token| successor(chain, token.ca))

@@ -1,6 +1,7 @@
 //! Over TLS: who is believed, and who isn't.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use axum::extract::Request;
 use axum::http::StatusCode;
@@ -242,4 +243,35 @@ async fn a_port_that_nobody_serves_or_another_protocol_is_told_apart() {
 #[test]
 fn a_ca_file_without_a_certificate_is_refused() {
     assert!(Trust::from_pem("hello").is_err());
+}
+
+#[tokio::test]
+async fn calls_and_refusals_share_a_connection_until_it_has_been_idle() {
+    let ca = Ca::new();
+    let node = ca.serve(SERVER_NAME, Some(ca.der())).await;
+    let tunnel = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let mut addresses =
+        Addresses::from(Address::new("127.0.0.1".into(), tunnel.local_addr().unwrap().port()));
+    addresses.reuse_connections();
+    let logins = Arc::new(AtomicUsize::new(0));
+    let counter = Arc::clone(&logins);
+    tokio::spawn(async move {
+        while let Ok((mut client, _)) = tunnel.accept().await {
+            counter.fetch_add(1, Relaxed);
+            let mut server = TcpStream::connect(("127.0.0.1", node.port)).await.unwrap();
+            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut client, &mut server).await });
+        }
+    });
+
+    let api = Api::remote(addresses, ca.token(1), &ca.pinned()).unwrap();
+    for expected in [1, 2] {
+        for _ in 0..3 {
+            api.projects().await.unwrap();
+            api.volumes().await.unwrap_err();
+        }
+        assert_eq!(logins.load(Relaxed), expected);
+        tokio::time::pause();
+        tokio::time::advance(mill_model::Timings::default().api_head_deadline).await;
+        tokio::time::resume();
+    }
 }
