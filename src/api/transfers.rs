@@ -190,6 +190,9 @@ pub struct ReplacedData {
     /// The node that has the copy. Absent if that runs a version before 0.3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeName>,
+    /// The size that the volume had. Absent if it had none, or if the node runs a version before 0.4.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub size: Option<Bytes>,
     /// The space that deleted data takes. Such data is removed early if its node needs the space.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reclaimable: Option<Bytes>,

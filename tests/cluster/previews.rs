@@ -166,3 +166,23 @@ fn previews_leave_room_for_the_secrets_of_production() {
         set("notes/password".to_owned()).await;
     });
 }
+
+#[test]
+fn replaced_data_counts_beyond_one_copy() {
+    run_test(async || {
+        let node = only_node().await;
+        let request =
+            serde_json::json!({"role": "deployer", "projects": ["notes"], "grant": {"storage": 80 << 20}});
+        let ci = Client::remote(&node, &serde_json::from_value(request).unwrap()).await;
+        ci.write("dump/rows", "rows");
+        let import = format!("volume import notes/data {} --size 32M --yes", ci.path("dump").display());
+
+        for _ in 0..3 {
+            ci.expect(&import, Exit::Ok).await;
+        }
+        refuses(&ci, &import, "counts beyond one copy").await;
+        ci.expect("volume revert notes/data --yes", Exit::Ok).await;
+        ci.expect("volume replaced notes/data --delete --yes", Exit::Ok).await;
+        ci.expect(&import, Exit::Ok).await;
+    });
+}

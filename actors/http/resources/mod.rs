@@ -33,6 +33,7 @@ mod recovery;
 mod refused_calls;
 mod registries;
 mod registry_images;
+mod replaced_budget;
 pub(crate) mod replaced_data;
 mod routes;
 mod seal;

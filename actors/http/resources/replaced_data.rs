@@ -275,6 +275,7 @@ fn describe(server: &Server, copy: &ReplacedCopy) -> ReplacedData {
         expires_at: copy.expires_at(),
         volume: Some(copy.volume.clone()),
         node: Some(server.node_name()),
+        size: copy.size,
         reclaimable: copy.reclaimable,
         standby: copy.is_standby,
     }

@@ -13,7 +13,7 @@ use mill_model::{Bytes, NodeId, Role, VolumeId};
 use mill_views::standbys::failover_hint;
 use tokio::time::timeout;
 
-use super::{backups, data_origins};
+use super::{backups, data_origins, replaced_budget};
 use crate::lookup;
 use crate::refusal::rejected_write;
 use crate::router::{Answer, Call, Router};
@@ -131,17 +131,13 @@ async fn begin(call: Call, id: VolumeId, request: TransferRequest) -> Answer<Tra
         (_, None) => ([(id.name.clone(), size_of(&cluster, &id).flatten())].into(), Kind::Import),
     };
     volumes.entry(id.name.clone()).and_modify(|size| *size = request.size.or(*size));
-    if caller.grant.storage.is_some() && matches!(request.kind, TransferKind::Import | TransferKind::Restore)
-    {
+    let is_budgeted = caller.grant.storage.is_some()
+        && matches!(request.kind, TransferKind::Import | TransferKind::Restore);
+    if is_budgeted {
         add_sizes(&mut volumes, &set);
     }
     if let Some(active) = cluster.transfer_of(&id).filter(|_| request.kind != TransferKind::Verify) {
-        // A client that was interrupted follows it again.
-        let is_same = active.kind == kind
-            && kind != Kind::Import
-            && asked.is_none_or(|node| node == active.to)
-            && request.size.is_none_or(|size| active.volumes.get(&id.name) == Some(&Some(size)));
-        return if is_same {
+        return if is_repetition(active, &kind, (&id, request.size), asked) {
             Ok(show(&call, active).await)
         } else {
             Err(refused(&DataRefusal::InTransfer(id)))
@@ -156,6 +152,9 @@ async fn begin(call: Call, id: VolumeId, request: TransferRequest) -> Answer<Tra
         data_origins::add_to_restore(&cluster, &mut transfer, &id, &set);
     }
     data_origins::check_copy(&cluster, &transfer)?;
+    if is_budgeted {
+        replaced_budget::check(&call, &transfer).await?;
+    }
     let doing = caller
         .doing(&format!("{:?} on {}", request.kind, server.view(&cluster).node_name(to)).to_lowercase());
     server
@@ -164,6 +163,19 @@ async fn begin(call: Call, id: VolumeId, request: TransferRequest) -> Answer<Tra
         })
         .await?;
     Ok(show(&call, &transfer).await)
+}
+
+/// Returns true if a request asks for the active transfer. A client that was interrupted then follows it again.
+fn is_repetition(
+    active: &stored::Transfer,
+    kind: &Kind,
+    (id, size): (&VolumeId, Option<Bytes>),
+    node: Option<NodeId>,
+) -> bool {
+    active.kind == *kind
+        && *kind != Kind::Import
+        && node.is_none_or(|node| node == active.to)
+        && size.is_none_or(|size| active.volumes.get(&id.name) == Some(&Some(size)))
 }
 
 /// Returns the volumes that a move copies. Within a node that is only the one whose size changes.

@@ -11,7 +11,7 @@ use mill_model::limits::{
     PREVIEW_SHARE_PERCENT, PUSHED_IMAGES_MAX, SECRETS_BYTES_MAX, SECRETS_MAX, TASKS_MAX, VOLUMES_MAX,
 };
 use mill_model::text::space;
-use mill_model::{Millicores, ProjectName, TokenName};
+use mill_model::{Bytes, Millicores, ProjectName, TokenId, TokenName};
 use thiserror::Error;
 
 use self::usage::Usage;
@@ -70,6 +70,24 @@ impl Cluster {
         let is_preview_token =
             token.is_some_and(|token| token.grant.max_lifetime.is_some() || may_become_one(token));
         Quota { token, is_for_preview: is_preview || is_preview_token }
+    }
+
+    /// Checks a token's storage budget with data that only the nodes know of.
+    ///
+    /// # Errors
+    /// The token's projects and these bytes exceed it.
+    pub fn check_storage(&self, token: TokenId, extra: u64) -> Result<(), QuotaError> {
+        let Some(token) = self.tokens.values().find(|it| it.id == token) else { return Ok(()) };
+        let needed = Usage::of(self, |project| token.role.deploys(project)).storage().saturating_add(extra);
+        match token.grant.storage {
+            Some(Bytes(budget)) if needed > budget => Err(QuotaError::Budget {
+                token: token.name.clone(),
+                resource: Resource::Storage,
+                needed,
+                budget,
+            }),
+            _ => Ok(()),
+        }
     }
 
     fn shared_limits(&self) -> [SharedLimit; 6] {
