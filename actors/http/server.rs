@@ -8,7 +8,7 @@ use mill_actors::monitor::Observer;
 use mill_actors::raft::{self, ProposeError};
 use mill_api::{ApiError, Code};
 use mill_fsm::{Cluster, Command, CommandOutput, Rejected};
-use mill_model::{DeployId, NodeId};
+use mill_model::{DeployId, NodeId, ProjectName, Role, Timestamp};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -65,6 +65,32 @@ impl Server {
 }
 
 impl Inner {
+    /// Returns true if the caller may get what a project had at this time. A token from after a purge may be another tenant's.
+    pub(super) fn may_recover(&self, caller: &Caller, project: &ProjectName, at: Timestamp) -> bool {
+        let token = caller.token.filter(|_| caller.role != Role::Admin);
+        let purge = token.and_then(|token| self.cluster().purge_before(project, token));
+        caller.role.sees(project) && purge.is_none_or(|purged_at| at > purged_at)
+    }
+
+    /// Returns the state with only those secrets that the caller may use after a purge.
+    pub(super) fn cluster_for(&self, caller: &Caller) -> Arc<Cluster> {
+        match caller.token.filter(|_| caller.role != Role::Admin) {
+            Some(token) => self.cluster().without_earlier_secrets(token),
+            None => self.cluster(),
+        }
+    }
+
+    /// Completes the hint for data that wasn't found, if a purge hides some from the caller.
+    pub(super) fn with_purge_hint(&self, caller: &Caller, project: &ProjectName, hint: &str) -> String {
+        if caller.role.sees(project) && !self.may_recover(caller, project, Timestamp(0)) {
+            format!(
+                "{hint}. This token is newer than a purge of `{project}`, so ask an admin for earlier data"
+            )
+        } else {
+            hint.to_owned()
+        }
+    }
+
     /// Writes a command to the log on behalf of the caller, and waits until it is applied on this node.
     ///
     /// If there is no leader for a moment, or the log is restarting, the command had no effect and is proposed again.

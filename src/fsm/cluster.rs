@@ -36,6 +36,7 @@ use crate::mirror::Mirror;
 use crate::node::Node;
 use crate::notify::Receiver;
 use crate::project::Project;
+use crate::purge::Purge;
 use crate::rebalance::Rebalance;
 use crate::recovery::VolumeRecovery;
 use crate::secret::Secret;
@@ -113,6 +114,8 @@ pub struct Cluster {
     pub written_paths: Vector<(ProjectName, String)>,
     /// The images that were pulled for services which aren't deployed, the oldest first.
     pub(crate) pulls: Vector<(ProjectName, BTreeMap<WorkloadName, ImageRef>)>,
+    /// The purges of each name, the oldest first.
+    pub(crate) purges: OrdMap<ProjectName, Vec<Purge>>,
     /// The projects that were taken over from Docker.
     pub adoptions: OrdMap<ProjectName, Adoption>,
     /// Images that were pushed to the cluster.
@@ -209,6 +212,7 @@ impl Default for Cluster {
             deletions: OrdMap::new(),
             former_data: Vector::new(),
             pulls: Vector::new(),
+            purges: OrdMap::new(),
             adoptions: OrdMap::new(),
             images: OrdMap::new(),
             registry_copies: OrdMap::new(),

@@ -64,8 +64,11 @@ impl Volume {
 impl Cluster {
     /// Returns the origin of the data that a node has kept since this time.
     pub fn former_origin(&self, id: &VolumeId, replaced_at: Timestamp) -> Option<&DataOrigin> {
-        let mut own = self.former_data.iter().filter(|it| it.volume == *id);
-        own.rfind(|it| it.at <= replaced_at).map(|it| &it.origin)
+        self.former_record(id, replaced_at).map(|it| &it.origin)
+    }
+
+    pub fn former_record(&self, id: &VolumeId, replaced_at: Timestamp) -> Option<&FormerData> {
+        self.former_data.iter().rfind(|it| it.volume == *id && it.at <= replaced_at)
     }
 
     /// Returns the origin of the data that a volume had at a time of the last day.

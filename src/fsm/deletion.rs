@@ -46,8 +46,14 @@ impl Cluster {
         self.level >= DELETIONS && is_local && !expires
     }
 
-    pub fn has_purged_secrets(&self, project: &ProjectName) -> bool {
-        !self.purged_secrets(project).is_empty()
+    /// Lists the times at which the values were set that a purge has hidden.
+    pub fn purged_secret_times(&self, project: &ProjectName) -> Vec<Timestamp> {
+        let mut times = vec![];
+        for (_, secret) in self.purged_secrets(project) {
+            let hidden = secret.versions.iter().filter(|(number, _)| Some(**number) <= secret.purged);
+            times.extend(hidden.map(|(_, version)| version.at));
+        }
+        times
     }
 
     /// Lists the volumes that a project has lost with its latest deletion: those with no deploy between them.

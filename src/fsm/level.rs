@@ -315,6 +315,9 @@ pub const BACKUP_PAUSES: u32 = 28;
 /// The first level at which volumes have mirrors.
 pub const MIRRORS: u32 = 28;
 
+/// The first level at which the state records purges.
+pub const PURGE_RECORDS: u32 = 28;
+
 /// Levels before this one have no cluster any more: what they know isn't told apart from it.
 const OLDEST: u32 = 2;
 

@@ -1,11 +1,14 @@
-//! Finds what a purge of a project deletes, and the time at which a preview is purged.
+//! Finds what a purge of a project deletes, the time at which a preview is purged, and the tokens that may undo a purge.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
+use mill_model::limits::PURGED_NAMES_MAX;
 use mill_model::spec::defaults::UPDATE_DEADLINE;
-use mill_model::{ImageId, ProjectName, SecretId, Timestamp, VolumeId};
+use mill_model::{ImageId, ProjectName, SecretId, Timestamp, TokenId, VolumeId};
 
-use crate::{Cluster, DeployKind};
+use crate::level::PURGE_RECORDS;
+use crate::{Cluster, DeployKind, Secret};
 
 /// The things of a project that outlive its containers.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -18,7 +21,55 @@ pub struct ProjectData {
     pub certificates: Vec<String>,
 }
 
+/// The end of one use of a project's name. A later token may be for another tenant, who must not get the earlier data.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Purge {
+    pub at: Timestamp,
+    pub first_later_token: TokenId,
+}
+
 impl Cluster {
+    /// Returns the time of the project's last purge before this token was created.
+    pub fn purge_before(&self, project: &ProjectName, token: TokenId) -> Option<Timestamp> {
+        let mut purges = self.purges.get(project)?.iter();
+        purges.rfind(|purge| purge.first_later_token <= token).map(|purge| purge.at)
+    }
+
+    /// Hides the secrets that a purge before this token has kept for backups, unless the project runs with them again.
+    /// No entry may be applied to the copy.
+    pub fn without_earlier_secrets(self: Arc<Self>, token: TokenId) -> Arc<Self> {
+        let mut seen = Arc::clone(&self);
+        for (id, secret) in self.secrets() {
+            let purged_at = id.scope.project().and_then(|project| self.purge_before(project, token));
+            let is_earlier = |at| secret.versions.get(&secret.latest).is_some_and(|newest| newest.at <= at);
+            if purged_at.is_some_and(is_earlier) && self.secret_users(id).is_empty() {
+                let hidden = Secret { purged: Some(secret.latest), ..Secret::clone(secret) };
+                Arc::make_mut(&mut seen).secrets.insert(id.clone(), Arc::new(hidden));
+            }
+        }
+        seen
+    }
+
+    pub(crate) fn record_purge(&mut self, project: &ProjectName) {
+        if self.level < PURGE_RECORDS {
+            return;
+        }
+        // An earlier purge matters only to the tokens that were created between it and the next one.
+        let mut purges = self.purges.get(project).cloned().unwrap_or_default();
+        purges.retain(|purge| {
+            self.tokens.values().any(|token| self.purge_before(project, token.id) == Some(purge.at))
+        });
+        purges.push(Purge { at: self.time, first_later_token: self.next_token });
+        self.purges.insert(project.clone(), purges);
+
+        if self.purges.len() > PURGED_NAMES_MAX {
+            let oldest = self.purges.iter().min_by_key(|(_, purges)| purges.last().map(|purge| purge.at));
+            if let Some(name) = oldest.map(|(name, _)| name.clone()) {
+                self.purges.remove(&name);
+            }
+        }
+    }
+
     pub fn is_preview(&self, project: &ProjectName) -> bool {
         self.origins.get(project).is_some_and(|origin| origin.preview.is_some())
     }

@@ -90,6 +90,11 @@ impl Cluster {
         self.secrets.get(id).filter(|secret| secret.exists())
     }
 
+    /// The numbers continue after a deletion or a purge, because the earlier versions may still be stored.
+    pub fn next_secret_version(&self, id: &SecretId) -> u32 {
+        self.secrets.get(id).map_or(0, |secret| secret.latest).saturating_add(1)
+    }
+
     /// The version of a secret that a pin names.
     pub fn sealed(&self, pin: &Pin) -> Option<&SecretVersion> {
         self.secrets.get(&pin.secret)?.versions.get(&pin.version)

@@ -33,6 +33,7 @@ impl Cluster {
         }
         let mut seen = self.as_ref().clone();
         seen.tokens.clear();
+        seen.purges.clear();
         seen.audit.clear();
         seen.once.clear();
         seen.registries.clear();

@@ -157,6 +157,22 @@ fn token_of_another_project_cannot_see_or_change_deleted_data() {
 }
 
 #[test]
+fn later_token_gets_no_purged_key_with_its_own_deleted_volume() {
+    run_test(async || {
+        let (node, root) = deployed("").await;
+        root.expect("down --purge --yes", Exit::Ok).await;
+        let token = serde_json::json!({"role": "deployer", "projects": ["notes"]});
+        let tenant = Client::remote(&node, &serde_json::from_value(token).unwrap()).await;
+        tenant.write("compose.yaml", COMPOSE);
+
+        for line in ["up", "compose down --volumes", "volume revert --all --yes", "up"] {
+            tenant.expect(line, Exit::Ok).await;
+        }
+        assert_eq!((volumes_with_rows(&node), has_key(&node)), (0, false));
+    });
+}
+
+#[test]
 fn volume_is_created_again_only_after_its_deletion_has_ended() {
     run_test(async || {
         let (node, root) = deployed("").await;

@@ -6,14 +6,15 @@ use std::path::PathBuf;
 use mill_api::tokens::CreateToken;
 use mill_cli::Exit;
 use mill_drivers::containers::Script;
-use mill_model::RoleName;
+use mill_drivers::logs::{Logs as _, Stream, StreamName};
 use mill_model::limits::REPLACED_KEPT_FOR;
+use mill_model::{ContainerName, RoleName};
 use tempfile::TempDir;
 
 use super::backups::set_store;
 use super::client::{Client, compose_nodes, only_node, run_test};
 use super::machine::TestNode;
-use super::{ms, until};
+use super::{ms, pass, secs, until};
 
 const COMPOSE: &str = "services:
   db: {image: registry.test/db:v1, restart: always, volumes: ['data:/data']}
@@ -284,5 +285,77 @@ fn failed_backup_before_a_new_image_stops_a_terminal_and_warns_a_script() {
             assert!(project.laptop.expect("up", exit).await.contains("notes/data, which wasn't backed up"));
         }
         assert!(!project.laptop.expect("history", Exit::Ok).await.contains("data="));
+    });
+}
+
+async fn new_tenant(node: &TestNode) -> Client {
+    let token = serde_json::json!({"role": "deployer", "projects": ["notes"]});
+    let tenant = Client::remote(node, &serde_json::from_value(token).unwrap()).await;
+    tenant.write("compose.yaml", &COMPOSE.replace("'./uploads:/uploads'", ""));
+    tenant
+}
+
+#[test]
+fn purged_data_is_only_for_an_admin_or_an_older_token() {
+    run_test(async || {
+        let project = Project::deployed().await;
+        let key = "notes/key".parse().unwrap();
+        project.node.api().set_secret(&key, b"original".to_vec().into()).await.unwrap();
+        let older = new_tenant(&project.node).await;
+        project.run(&["volume backup data", "down --purge --yes"]).await;
+
+        let newer = new_tenant(&project.node).await;
+        newer.run("volume replaced notes/data --delete --yes").await;
+        newer
+            .write("key.kdl", r#"service "web" { image "registry.test/web:v1"; secret "key" path="/key"; }"#);
+        for line in [
+            "volume revert notes/data --yes",
+            "volume restore notes/data --yes",
+            "secret get notes/key",
+            "deploy -f key.kdl",
+        ] {
+            assert_ne!(newer.run(line).await.exit, Exit::Ok, "{line}");
+        }
+        // It can undo its own purge, which gives it nothing from before the first.
+        for line in ["up --yes", "down --purge --yes", "volume revert notes/data --yes"] {
+            newer.expect(line, Exit::Ok).await;
+        }
+        assert_ne!(newer.run("secret get notes/key").await.exit, Exit::Ok);
+        project.node.api().set_secret(&key, b"new".to_vec().into()).await.unwrap();
+
+        for (tenant, is_older) in [(&newer, false), (&older, true)] {
+            assert_eq!(tenant.run("volume replaced").await.text.contains("uploads"), is_older);
+            assert_eq!(tenant.run("volume backups").await.text.contains("notes/data"), is_older);
+            assert_eq!(
+                tenant.run("secret get notes/key --version 1").await.text.contains("original"),
+                is_older
+            );
+        }
+    });
+}
+
+#[test]
+fn log_from_before_a_purge_is_only_for_an_older_token() {
+    run_test(async || {
+        let project = Project::deployed().await;
+        let node = &project.node;
+        let older = new_tenant(node).await;
+        node.logs.set_now(node.cluster().time);
+        project.run(&["down --purge --yes"]).await;
+        let newer = new_tenant(node).await;
+        newer.expect("up --yes", Exit::Ok).await;
+
+        // A node that was down during the purge retires such a log only now.
+        let ContainerName { alloc, incarnation } = node.fakes.containers.running().pop_first().unwrap();
+        node.logs
+            .write(&StreamName { alloc: alloc.clone(), incarnation, stream: Stream::Stdout }, "private\n");
+        pass(secs(1)).await;
+        node.logs.retire(&alloc).await.unwrap();
+        let retained = node.logs.retained(None).await.unwrap().pop().unwrap();
+
+        for (tenant, is_older) in [(&newer, false), (&older, true)] {
+            let text = tenant.run(&format!("logs {retained}")).await.text;
+            assert_eq!(text.contains("private"), is_older, "{text}");
+        }
     });
 }

@@ -73,8 +73,9 @@ pub(super) async fn choose(
     let Some((found, volume)) = found.and_then(|found| Some((found, found.volume()?))) else {
         let what =
             named.map_or_else(|| format!("of `{id}`"), |named| format!("of a volume matching `{named:.64}`"));
-        return Err(ApiError::new(Code::NotFound, format!("the store has no backup {what}"))
-            .hint("`mill volume backups` lists them"));
+        return Err(ApiError::new(Code::NotFound, format!("the store has no backup {what}")).hint(
+            call.server.with_purge_hint(&call.caller, &id.project, "`mill volume backups` lists them"),
+        ));
     };
     call.caller.may_deploy(&volume.id.project)?;
     if !together || volume.id != *id {
@@ -96,7 +97,7 @@ pub(super) async fn may_exist(call: &Call, project: &ProjectName) -> bool {
     if call.server.cluster().backup_store.is_none() {
         return false;
     }
-    match visible(&call.server, &call.caller).await {
+    match list_in_time(&call.server).await {
         Ok(all) => all.iter().filter_map(Snapshot::volume).any(|volume| volume.id.project == *project),
         Err(_) => true,
     }
@@ -104,18 +105,21 @@ pub(super) async fn may_exist(call: &Call, project: &ProjectName) -> bool {
 
 /// The snapshots of volumes and of the state that the caller may see.
 pub(crate) async fn visible(server: &Server, caller: &Caller) -> Answer<Vec<Snapshot>> {
-    let listing = timeout(server.timings.store_question_deadline, list_store(server)).await;
-    let mut all = listing.map_err(|_| {
-        ApiError::new(Code::Deadline, format!("{} is still reading the list of backups", server.node_name()))
-            .because("a node's first listing fetches a file for each backup")
-            .hint("try again; the listing continues in the background")
-    })??;
+    let mut all = list_in_time(server).await?;
     all.retain(|snapshot| match &snapshot.subject {
-        Subject::Volume(volume) => caller.role.sees(&volume.id.project),
+        Subject::Volume(volume) => server.may_recover(caller, &volume.id.project, snapshot.at),
         Subject::State { .. } => caller.role.only().is_none(),
         Subject::Image { .. } => false,
     });
     Ok(all)
+}
+
+async fn list_in_time(server: &Server) -> Answer<Vec<Snapshot>> {
+    timeout(server.timings.store_question_deadline, list_store(server)).await.map_err(|_| {
+        ApiError::new(Code::Deadline, format!("{} is still reading the list of backups", server.node_name()))
+            .because("a node's first listing fetches a file for each backup")
+            .hint("try again; the listing continues in the background")
+    })?
 }
 
 /// Lists the store in a task that outlives the request for as long as it fills the node's cache.

@@ -43,7 +43,7 @@ async fn purge(call: Call, project: ProjectName) -> Answer<Purge> {
     let Call { server, caller, cluster, .. } = &call;
     // A backup may be useless without the key that encrypts its rows. No one returns to a preview.
     let is_preview = cluster.is_preview(&project);
-    let has_secrets = !cluster.project_data(&project).secrets.is_empty();
+    let has_secrets = !server.cluster().project_data(&project).secrets.is_empty();
     let keeps_secrets = has_secrets && !is_preview && backups::may_exist(&call, &project).await;
 
     let mut data = server.cluster().project_data(&project);

@@ -16,7 +16,7 @@ use mill_fsm::transfer::{TransferKind, TransferStep};
 use mill_fsm::{Cluster, Command, DataCommand, Rejected};
 use mill_model::limits::VOLUME_REASON_CHARS_MAX;
 use mill_model::text::cut;
-use mill_model::{Bytes, NodeId, VolumeId};
+use mill_model::{Bytes, NodeId, ProjectName, VolumeId};
 use mill_volume::new_copy;
 use tokio::time::timeout;
 
@@ -55,12 +55,32 @@ pub(crate) async fn all(server: &Server, caller: &Caller) -> Answer<Vec<Replaced
 
 async fn list_all(Call { server, caller, .. }: Call) -> Answer<Vec<ReplacedData>> {
     let mut all = all(&server, &caller).await?;
-    all.retain(|data| data.volume.as_ref().is_some_and(|id| caller.role.sees(&id.project)));
+    all.retain(|data| is_visible(&server, &caller, data));
     Ok(all)
 }
 
+fn is_visible(server: &Server, caller: &Caller, data: &ReplacedData) -> bool {
+    let Some(id) = &data.volume else { return false };
+    // A node that was down keeps a deleted volume under a later time than that of the purge.
+    let recorded = server.cluster().former_record(id, data.replaced_at).map(|record| record.at);
+    let used_until = if data.standby { data.replaced_at } else { recorded.unwrap_or(data.replaced_at) };
+    server.may_recover(caller, &id.project, used_until)
+}
+
 async fn list(call: Call, id: VolumeId) -> Answer<Vec<ReplacedData>> {
-    Ok(locate(&call, &id).await?.into_iter().map(|(_, data)| data).collect())
+    let Call { server, caller, cluster, .. } = &call;
+    let found = locate(&call, &id).await?;
+    let is_hidden =
+        cluster.deletions.get(&id).is_some_and(|it| !server.may_recover(caller, &id.project, it.at));
+    if found.is_empty() && is_hidden && !caller.is_passed_on {
+        return Err(ApiError::new(
+            Code::Forbidden,
+            format!("this token can't use the deleted data of `{id}`"),
+        )
+        .because("it was created after the project's purge")
+        .hint("ask an admin, or use a token from before the purge"));
+    }
+    Ok(found.into_iter().map(|(_, data)| data).collect())
 }
 
 async fn delete(call: Call, id: VolumeId) -> Answer<Vec<ReplacedData>> {
@@ -68,7 +88,7 @@ async fn delete(call: Call, id: VolumeId) -> Answer<Vec<ReplacedData>> {
     let here = own_node(server)?;
     let found = locate(&call, &id).await?;
     server.propose(caller, Command::AuditOnly).await?;
-    for copy in &copies(server, &id).await? {
+    for copy in &copies(&call, &id).await? {
         server
             .backend
             .drivers()
@@ -85,6 +105,7 @@ async fn delete(call: Call, id: VolumeId) -> Answer<Vec<ReplacedData>> {
 
     if let Some(deletion) = cluster.deletions.get(&id)
         && !caller.is_passed_on
+        && server.may_recover(caller, &id.project, deletion.at)
     {
         let forget = DataCommand::ForgetDeletion(id, deletion.at);
         server.propose(&caller.for_part("/record").doing("record"), forget.into()).await?;
@@ -105,15 +126,15 @@ async fn revert(call: Call, id: VolumeId, request: RevertRequest) -> Answer<Tran
         return Ok(begun);
     }
 
-    let source = copy_here(server, &id, request.to).await?;
-    let mut sources = with_companions(server, &server.cluster(), source.clone()).await?;
+    let source = copy_here(&call, &id, request.to).await?;
+    let mut sources = with_companions(&call, &server.cluster(), source.clone()).await?;
     for (name, to) in &request.with {
         if sources.iter().all(|it| it.volume.name != *name) {
-            sources.push(copy_here(server, &VolumeId::new(&id.project, name), *to).await?);
+            sources.push(copy_here(&call, &VolumeId::new(&id.project, name), *to).await?);
         }
     }
     // The secrets come first, so that an interruption can't leave the data without them.
-    if source.reclaimable.is_some() && server.cluster().has_purged_secrets(&id.project) {
+    if source.reclaimable.is_some() && has_secrets_to_restore(&call, &id.project)? {
         let restore = DataCommand::RestoreSecrets(id.project.clone());
         server.propose(&caller.for_part("/secrets").doing("secrets"), restore.into()).await?;
     }
@@ -138,10 +159,22 @@ async fn revert(call: Call, id: VolumeId, request: RevertRequest) -> Answer<Tran
     Ok(mill_views::transfers::transfer(&server.view(&cluster), &transfer))
 }
 
+/// Returns true if a purge has hidden secrets of the caller. They only return together, so none may be from an earlier use of the name.
+fn has_secrets_to_restore(Call { server, caller, .. }: &Call, project: &ProjectName) -> Answer<bool> {
+    let times = server.cluster().purged_secret_times(project);
+    let own = times.iter().filter(|at| server.may_recover(caller, project, **at)).count();
+    if own == 0 || own == times.len() {
+        return Ok(own > 0);
+    }
+    Err(ApiError::new(Code::Forbidden, format!("this token can't bring back the secrets of `{project}`"))
+        .because("some are from before a purge that is older than the token")
+        .hint("ask an admin to run this command"))
+}
+
 /// Returns one of this node's copies, if its volume can be reverted to it.
-async fn copy_here(server: &Server, id: &VolumeId, to: u64) -> Answer<ReplacedCopy> {
-    require_volume_here(server, id, own_node(server)?)?;
-    copies(server, id).await?.into_iter().find(|copy| copy.replaced_at.0 == to).ok_or_else(|| unknown(id, to))
+async fn copy_here(call: &Call, id: &VolumeId, to: u64) -> Answer<ReplacedCopy> {
+    require_volume_here(&call.server, id, own_node(&call.server)?)?;
+    copies(call, id).await?.into_iter().find(|copy| copy.replaced_at.0 == to).ok_or_else(|| unknown(id, to))
 }
 
 fn unknown(id: &VolumeId, to: u64) -> ApiError {
@@ -151,18 +184,14 @@ fn unknown(id: &VolumeId, to: u64) -> ApiError {
 
 /// Adds the copies of the volumes that were restored together with this one. Deleted volumes return together only on request:
 /// a script that reverts each of them would undo the first revert with the second.
-async fn with_companions(
-    server: &Server,
-    cluster: &Cluster,
-    source: ReplacedCopy,
-) -> Answer<Vec<ReplacedCopy>> {
+async fn with_companions(call: &Call, cluster: &Cluster, source: ReplacedCopy) -> Answer<Vec<ReplacedCopy>> {
     if source.reclaimable.is_some() {
         return Ok(vec![source]);
     }
     let id = &source.volume;
     let mut sources = vec![source.clone()];
     for name in cluster.volumes_written_with(id).iter().filter(|name| **name != id.name) {
-        let others = copies(server, &VolumeId::new(&id.project, name)).await?;
+        let others = copies(call, &VolumeId::new(&id.project, name)).await?;
         sources.extend(others.into_iter().find(|copy| copy.replaced_at == source.replaced_at));
     }
     Ok(sources)
@@ -209,7 +238,7 @@ async fn locate(call: &Call, id: &VolumeId) -> Answer<Vec<(NodeId, ReplacedData)
     };
     let here = own_node(server)?;
     let mut found: Vec<_> =
-        copies(server, id).await?.iter().map(|copy| (here, describe(server, copy))).collect();
+        copies(call, id).await?.iter().map(|copy| (here, describe(server, copy))).collect();
     found.extend(try_join_all(other_nodes(server, caller).into_iter().map(ask)).await?.into_iter().flatten());
 
     if found.is_empty() && homes == [None, None] && !caller.is_passed_on {
@@ -235,8 +264,8 @@ fn own_node(server: &Server) -> Answer<NodeId> {
     Ok(lookup::node(&server.cluster(), &server.node_name())?.facts.id)
 }
 
-/// Returns this node's copies of a volume. Waits for that of a transfer or a deletion that is just ending.
-async fn copies(server: &Server, id: &VolumeId) -> Answer<Vec<ReplacedCopy>> {
+/// Returns this node's copies of a volume that the caller may use. Waits for that of a transfer or a deletion that is just ending.
+async fn copies(Call { server, caller, .. }: &Call, id: &VolumeId) -> Answer<Vec<ReplacedCopy>> {
     let here = own_node(server)?;
     let is_being_deleted = |cluster: &Cluster| {
         cluster.volumes.get(id).is_some_and(|it| it.is_deleted && it.node == here && it.disk.is_none())
@@ -254,7 +283,7 @@ async fn copies(server: &Server, id: &VolumeId) -> Answer<Vec<ReplacedCopy>> {
         .hint("try again; `mill status` shows a deletion that fails"));
     }
     let mut copies = unexpired(server).await?;
-    copies.retain(|copy| copy.volume == *id);
+    copies.retain(|copy| copy.volume == *id && is_visible(server, caller, &describe(server, copy)));
     Ok(copies)
 }
 

@@ -15,7 +15,9 @@ use mill_api::secrets::{
 use mill_api::{ApiError, Code};
 use mill_drivers::error_chain;
 use mill_drivers::seal::{Seal, SealError};
-use mill_fsm::{Author, Cluster, Command, CommandOutput, DeployKind, Outcome, Project, Rejected};
+use mill_fsm::{
+    Author, Cluster, Command, CommandOutput, DeployKind, Outcome, Project, Rejected, SecretVersion,
+};
 use mill_model::{ContainerSpec, Pin, ProjectSpec, SecretId, SecretName, Workload, WorkloadName};
 use mill_secrets::{SecretIndex, ValueError};
 use mill_views::deploys::by;
@@ -88,6 +90,11 @@ pub(super) async fn store(
     value: &Value,
     if_version: Option<u32>,
 ) -> Result<(u32, Arc<Cluster>), ApiError> {
+    // A secret that a purge hides from the caller gets a new version, as if it hadn't existed.
+    let hidden = server.cluster().secret(id).map(|secret| secret.latest);
+    let is_new = if_version == Some(0) && hidden.is_some() && server.cluster_for(caller).secret(id).is_none();
+    let if_version = if is_new { hidden } else { if_version };
+
     let command = || {
         let sealed = seal_value(&*server.backend.drivers().seal, id, value)?;
         let (secret, by) = (id.clone(), caller.name.clone());
@@ -137,9 +144,14 @@ async fn value(
 ) -> Answer<Value> {
     let secret = cluster.secret(&id).ok_or_else(|| none(&cluster, &id))?;
     let number = version.unwrap_or(secret.latest);
-    let kept = secret.versions.get(&number).ok_or_else(|| {
+    // The newest value is visible if the project runs with it again.
+    let is_visible = |kept: &&SecretVersion| {
+        number == secret.latest
+            || id.scope.project().is_none_or(|it| server.may_recover(&caller, it, kept.at))
+    };
+    let kept = secret.versions.get(&number).filter(is_visible).ok_or_else(|| {
         ApiError::new(Code::NotFound, format!("the secret `{id}` has no version {number}"))
-            .because("that version never existed, or is no longer kept")
+            .because("that version never existed, is no longer kept, or is from before a purge")
             .hint(format!("`mill secret history {id}` lists the available versions"))
     })?;
     let opened = server.backend.drivers().seal.open(&id.to_string(), &kept.sealed);

@@ -50,7 +50,7 @@ async fn one(Call { server, cluster, .. }: Call, name: String) -> Answer<Task> {
 async fn spawn(Call { server, caller, .. }: Call, request: SpawnRequest) -> Answer<Task> {
     let project = project_of(&request)?;
     caller.may_deploy(&project)?;
-    let cluster = server.cluster();
+    let cluster = server.cluster_for(&caller);
     // An answer names only objects that the caller may see.
     let base = base(&server, &cluster.visible_to(&caller.role), &project, &request)?;
     let (spec, mut warnings) = prepare(&server, &cluster, (&project, base), &request, &caller).await?;

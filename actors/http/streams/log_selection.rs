@@ -36,7 +36,7 @@ pub(super) async fn resolve(
     query: &mut LogQuery,
 ) -> Result<Whose, ApiError> {
     if let Some(log) =
-        RetainedLog::from_name(&query.name).filter(|log| caller.role.sees(&log.workload.project))
+        RetainedLog::from_name(&query.name).filter(|log| retained_logs::is_visible(server, caller, log))
     {
         return Ok(Whose::Retained(LogOnNode { log, node: None }));
     }

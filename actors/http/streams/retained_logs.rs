@@ -38,11 +38,15 @@ pub(super) async fn list(
     of_this_node(&server, &caller, &query).await
 }
 
+pub(super) fn is_visible(server: &Server, caller: &Caller, log: &RetainedLog) -> bool {
+    server.may_recover(caller, &log.workload.project, log.first_at)
+}
+
 async fn of_this_node(server: &Server, caller: &Caller, query: &RetainedQuery) -> Answer<Vec<RetainedLog>> {
     let listed = server.backend.logs().retained(query.project.as_ref()).await;
     let mut logs = listed.map_err(|error| unreadable(&error))?;
     logs.retain(|log| {
-        caller.role.sees(&log.workload.project) && query.start.is_none_or(|start| log.last_at >= start)
+        is_visible(server, caller, log) && query.start.is_none_or(|start| log.last_at >= start)
     });
     Ok(logs)
 }
@@ -64,7 +68,7 @@ pub(super) async fn of_cluster(
             listing.silent_nodes.push(node.facts.name.clone());
             continue;
         };
-        let visible = logs.into_iter().filter(|log| caller.role.sees(&log.workload.project));
+        let visible = logs.into_iter().filter(|log| is_visible(server, caller, log));
         listing.logs.extend(visible.map(|log| LogOnNode { log, node: Some(node.facts.id) }));
     }
     Ok(listing)

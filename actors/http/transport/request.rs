@@ -75,7 +75,7 @@ async fn handle(
     if let Some(answer) = idempotency::replay(server, &mut caller, route, (&head, &body))? {
         return Ok(answer);
     }
-    let cluster = server.cluster().visible_to(&caller.role);
+    let cluster = server.cluster_for(&caller).visible_to(&caller.role);
     let call = Call { server: server.clone(), caller: caller.clone(), cluster, head };
     let answer = router.handle(route, call, &body).await;
     answer.inspect_err(|refused| auth::note_refused(server, &caller, route, refused.code.status().as_str()))

@@ -26,6 +26,7 @@ mod once;
 pub(crate) mod options;
 mod origin;
 mod project_change;
+mod purge;
 mod read;
 mod rebalance;
 mod recovery;

@@ -76,6 +76,7 @@ pub(crate) fn to_snapshot(cluster: &Cluster) -> pb::Snapshot {
             .iter()
             .map(|(project, images)| super::origin::pulls_to_message(project, images))
             .collect(),
+        purges: cluster.purges.iter().map(super::purge::to_message).collect(),
         storage: cluster.storage.values().map(|storage| storage.wire()).collect(),
         shipping: cluster.shipping.as_ref().map(Wire::wire),
         backup_store: cluster.backup_store.as_ref().map(Wire::wire),
@@ -138,6 +139,7 @@ pub(crate) fn from_snapshot(message: pb::Snapshot) -> Result<Cluster, Malformed>
         former_data: each(message.former_data, super::data_origin::read_former)?.into(),
         adoptions: each(message.adoptions, super::adoption::read)?.into(),
         pulls: each(message.pulls, |it| super::origin::read_pulls(&it))?.into(),
+        purges: each(message.purges, |it| super::purge::read(&it))?.into(),
         storage: each(message.storage, super::storage::read)?.into(),
         shipping: message.shipping.map(super::shipping::read),
         backup_store: message.backup_store.map(super::backup::store).transpose()?,

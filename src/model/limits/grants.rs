@@ -25,3 +25,6 @@ pub const BUDGETED_DISK: Bytes = Bytes(512 << 20);
 
 /// Size of a new volume that has none under a budget. An empty MySQL database takes 200 MB.
 pub const BUDGETED_VOLUME: Bytes = Bytes(1 << 30);
+
+/// Purged projects whose data is kept from later tokens. At ten previews a day, that covers more than a year.
+pub const PURGED_NAMES_MAX: usize = 4096;

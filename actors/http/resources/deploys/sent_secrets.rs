@@ -46,9 +46,9 @@ impl NewSecrets {
         for (name, value) in &request.secrets {
             let id = SecretId::of_project(project.clone(), name.clone());
             mill_secrets::check(value.bytes().expose()).map_err(|error| unfit(&id, error))?;
-            let known = cluster.secret(&id);
             if newest(cluster, &id, seal).as_ref() != Some(value.bytes()) {
-                new.insert(id, (known.map_or(0, |secret| secret.latest).saturating_add(1), value.clone()));
+                let version = cluster.next_secret_version(&id);
+                new.insert(id, (version, value.clone()));
             }
         }
         Ok(Self(new))
@@ -57,7 +57,7 @@ impl NewSecrets {
     /// Names the stored secrets that get another value.
     pub(super) fn warnings(&self, cluster: &Cluster, seal: &dyn Seal) -> Vec<Warning> {
         let mut warnings = vec![];
-        for (id, (_, value)) in self.0.iter().filter(|(_, (version, _))| *version > 1) {
+        for (id, (_, value)) in self.0.iter().filter(|(id, _)| cluster.secret(id).is_some()) {
             let history = format!("`mill secret history {id}` lists the versions");
             warnings.push(match version_with(cluster, id, value, seal) {
                 Some(version) => Warning::new(

@@ -170,7 +170,7 @@ async fn prepare(
     request: &DeployRequest,
     purpose: Purpose,
 ) -> Result<PreparedDeploy, ApiError> {
-    let cluster = server.cluster();
+    let cluster = server.cluster_for(caller);
     let (mut parsed, secrets) = read(caller, request, &cluster, &*server.backend.drivers().seal)?;
     override_images(&mut parsed, request)?;
     level::apply_defaults(&mut parsed.spec, cluster.level);

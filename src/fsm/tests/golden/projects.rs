@@ -165,7 +165,9 @@ fn undoes_a_purge(author: &mut Author) {
     let first: VolumeId = "undone/a".parse().unwrap();
     let at = author.cluster.deletions[&first].at;
     author.writes(4, DataCommand::ForgetDeletion(first, at).into());
-    assert!(author.cluster.secret(&secret).is_none() && author.cluster.has_purged_secrets(&project));
+    assert!(
+        author.cluster.secret(&secret).is_none() && !author.cluster.purged_secret_times(&project).is_empty()
+    );
 }
 
 /// A volume gets earlier data with its replica's path, and then a copy from another project.
