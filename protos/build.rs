@@ -9,6 +9,7 @@ fn main() -> Result<()> {
         "spec",
         "cloud",
         "domain",
+        "image_update",
         "notify",
         "volume",
         "state",

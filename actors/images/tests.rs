@@ -158,6 +158,7 @@ async fn what_a_rollback_may_need_stays_and_on_a_tight_disk_the_last_two_version
     }
     let project = Project {
         maintenance: None,
+        image_checks: Default::default(),
         name: "shop".parse().unwrap(),
         services: Default::default(),
         tasks: Default::default(),

@@ -4,6 +4,7 @@ mod domains;
 mod durations;
 mod epoch;
 mod image_copies;
+mod image_updates;
 mod key_rotation;
 mod level;
 mod log_retention;
@@ -27,6 +28,7 @@ pub fn start(ctx: &ActorContext<impl Actor>, context: &JobContext) -> Result<(),
     context.spawn(ctx, "durations", durations::Durations::new)?;
     context.spawn(ctx, "epoch", epoch::EpochRecord)?;
     context.spawn(ctx, "image-copies", image_copies::CopyJob::new)?;
+    context.spawn(ctx, "image-updates", image_updates::ImageUpdates::new)?;
     context.spawn(ctx, "key-rotation", key_rotation::KeyRotation)?;
     context.spawn(ctx, "level", level::LevelUpgrade)?;
     context.spawn(ctx, "log-retention", log_retention::LogRetention::new)?;

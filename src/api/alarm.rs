@@ -14,6 +14,21 @@ const AVAILABILITY: Advice = Advice::mend(
     "bring back or replace the nodes that are down; `mill status --availability` lists each cause with its remedy",
 );
 
+const IMAGE_UPDATE: Advice = Advice::mend(
+    "the service's tag has moved to another image, and the service keeps the earlier one",
+    "to deploy it now, run `mill up --pull always` in the project's directory",
+);
+
+const IMAGE_CHECK: Advice = Advice::mend(
+    "the service keeps its image; Mill retries for an hour, and at the next scheduled time",
+    "check that the registry still has the tag; a private one, or a higher rate limit, needs `mill registry login HOST`",
+);
+
+const RUNTIME: Advice = Advice::mend(
+    "containers keep running, but the node gets no new replicas, and after 30 seconds its replicas are replaced on other nodes",
+    "run `systemctl restart containerd` on the node, which keeps containers running; `mill doctor` there shows details",
+);
+
 const CLOCK_SET: Advice = Advice::mend(
     "deadlines and failure detection aren't affected; expiry and retention use the new time, but never move backwards",
     "check with `timedatectl` that time synchronization is on; the warning clears after a day",
@@ -148,9 +163,13 @@ pub enum Alarm {
     Mirror,
     /// A project is between Docker and Mill, and may be offline.
     AdoptionUnfinished,
+    /// The tag of a service with `auto-update` has a newer image, which isn't deployed.
+    ImageUpdate,
+    /// Such a tag can't be resolved.
+    ImageCheck,
 }
 
-mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, StoreBackup, Store, StoreDirectory, Verification, Apart, Runtime, VolumeFull, VolumeCritical, VolumeMissing, VolumeDamaged, VolumeSetAside, VolumeWaits, VolumeStuck, Standby, VolumeUnconfirmed, VolumeDiverged, FileServer, Sealed, DiskFilling, DiskFull, PasswordExpires, ClockSet, Notification, Shipping, PublicDatabase, ContainerPaths, NetworkOverlap, TokenExpires, CaExpires, AppArmor, JobStuck, DockerTwin, Mirror, Availability, Domain, Restored, AdoptionUnfinished);
+mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, StoreBackup, Store, StoreDirectory, Verification, Apart, Runtime, VolumeFull, VolumeCritical, VolumeMissing, VolumeDamaged, VolumeSetAside, VolumeWaits, VolumeStuck, Standby, VolumeUnconfirmed, VolumeDiverged, FileServer, Sealed, DiskFilling, DiskFull, PasswordExpires, ClockSet, Notification, Shipping, PublicDatabase, ContainerPaths, NetworkOverlap, TokenExpires, CaExpires, AppArmor, JobStuck, DockerTwin, Mirror, Availability, Domain, Restored, AdoptionUnfinished, ImageUpdate, ImageCheck);
 
 impl Alarm {
     pub const fn as_str(self) -> &'static str {
@@ -195,6 +214,8 @@ impl Alarm {
             Self::Domain => "DNS records can't be updated",
             Self::Availability => "high availability is lost",
             Self::Mirror => "a mirror isn't ready",
+            Self::ImageUpdate => "a newer image is available",
+            Self::ImageCheck => "an image can't be checked for updates",
             Self::JobStuck => "a cron job doesn't end",
             Self::ContainerPaths => "a path of the container network is blocked",
             Self::NetworkOverlap => "two networks overlap",
@@ -242,6 +263,8 @@ impl Alarm {
             Self::Domain => "domain",
             Self::Availability => "availability",
             Self::Mirror => "mirror",
+            Self::ImageUpdate => "image_update",
+            Self::ImageCheck => "image_check",
             Self::JobStuck => "job_stuck",
             Self::DockerTwin => "docker_twin",
             Self::AdoptionUnfinished => "adoption_unfinished",
@@ -304,10 +327,7 @@ impl Alarm {
             ),
             Self::Backup => backups::FILE_NOT_WRITTEN,
             Self::Apart => NODES_APART,
-            Self::Runtime => Advice::mend(
-                "containers keep running, but the node gets no new replicas, and after 30 seconds its replicas are replaced on other nodes",
-                "run `systemctl restart containerd` on the node, which keeps containers running; `mill doctor` there shows details",
-            ),
+            Self::Runtime => RUNTIME,
             Self::VolumeFull | Self::VolumeCritical => volumes::VOLUME_FULL,
             Self::StoreBackup => backups::BACKUP_MISSING,
             Self::Store => backups::STORE_DAMAGED,
@@ -332,6 +352,8 @@ impl Alarm {
             Self::Domain => crate::domains::NOT_UPDATED,
             Self::Availability => AVAILABILITY,
             Self::Mirror => crate::mirrors::MIRROR_STUCK,
+            Self::ImageUpdate => IMAGE_UPDATE,
+            Self::ImageCheck => IMAGE_CHECK,
             Self::JobStuck => crate::tasks::JOB_STUCK,
             Self::DockerTwin => crate::adoption::DOCKER_TWIN,
             Self::AdoptionUnfinished => crate::adoption::UNFINISHED,

@@ -12,7 +12,8 @@ use mill_model::ports::Protocol;
 use mill_model::resources::{Bytes, Millicores, Resources};
 use mill_model::route::{self, PublishedPort};
 use mill_model::spec::{
-    BackupPolicy, ContainerOptions, OnFailure, Overlap, Place, StandbyPolicy, Stop, UpdateOrder, defaults,
+    AutoUpdate, BackupPolicy, ContainerOptions, OnFailure, Overlap, Place, StandbyPolicy, Stop, UpdateOrder,
+    defaults,
 };
 use mill_model::status_codes::StatusCodes;
 use mill_model::template::{Part, Template};
@@ -68,6 +69,7 @@ pub(crate) struct Service {
     pub(crate) allow: Vec<Spanned<Callers>>,
     pub(crate) aliases: Vec<Spanned<String>>,
     pub(crate) update: Update,
+    pub(crate) auto_update: Option<Spanned<AutoUpdate>>,
 }
 
 #[derive(Debug, Clone)]

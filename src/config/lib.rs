@@ -167,7 +167,10 @@ pub fn text<'a>(file: &str, bytes: &'a [u8]) -> Result<Cow<'a, str>, Diagnostics
 /// # Errors
 /// Everything that is wrong with it; places are those of its text, as [`print()`] writes it.
 pub fn validate(spec: &ProjectSpec) -> Result<ValidConfig, Diagnostics> {
-    parse(&Source { file: "spec", text: &print(spec), default_project: None })
+    // The images of a deployed spec are pinned, which a file with `auto-update` must not do.
+    let mut spec = spec.clone();
+    spec.services.iter_mut().for_each(|service| service.auto_update = None);
+    parse(&Source { file: "spec", text: &print(&spec), default_project: None })
 }
 
 impl ValidConfig {

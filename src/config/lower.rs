@@ -33,6 +33,7 @@ pub(crate) fn project(project: &Project) -> Result<ProjectSpec, ErrorGuaranteed>
                 allow: values(&service.allow),
                 availability: service.availability,
                 disposable: values(&service.disposable),
+                auto_update: service.auto_update.clone().map(|it| it.value),
                 aliases: values(&service.aliases),
                 standbys: workload
                     .container

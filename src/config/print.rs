@@ -210,6 +210,11 @@ impl Page {
         self.mounts(container, &service.backups, &service.standbys);
         self.stop(container);
         self.update(service);
+        if let Some(policy) = &service.auto_update {
+            let schedule = Some(format!("schedule={}", text(&policy.schedule)));
+            let zone = policy.time_zone.as_ref().map(|zone| format!("time-zone={}", text(zone)));
+            self.properties("auto-update", Some(text(policy.action.word())), [schedule, zone]);
+        }
         self.depends_on(
             &service.depends_on,
             &service.awaits_start,

@@ -157,6 +157,8 @@ const SERVICE_OWN: &[Field] = &[
     SECRET,
     field("stop", "nested fields", "Graceful shutdown settings.", "stop signal=\"SIGQUIT\" grace=\"30s\"").with(STOP),
     field("update", "nested fields", "Rolling update and canary settings.", "update parallel=2 deadline=\"5m\"").with(UPDATE),
+    field("auto-update", "\"notify\" or \"deploy\"", "Check the image's tag on a schedule. `notify` reports a newer image as a problem. `deploy` backs the project up and deploys it.", "auto-update \"deploy\" schedule=\"0 4 * * sun\"")
+        .with(AUTO_UPDATE),
     DEPENDS_ON,
     PLACE,
 ];
@@ -387,6 +389,17 @@ const UPDATE: &[Field] = &[
     field("canary", COUNT, "Number of new replicas that serve beside the old ones until `mill promote`. The deadline is paused meanwhile.", "canary=1").default("0"),
     field("promote-after", DURATION, "Promote the canaries automatically after this time, unless they fail more requests or are slower than the old replicas.", "promote-after=\"5m\"")
         .default("never"),
+];
+
+const AUTO_UPDATE: &[Field] = &[
+    field(
+        "schedule",
+        "a cron expression",
+        "Cron schedule. A check that is over an hour late is skipped.",
+        "schedule=\"0 4 * * sun\"",
+    )
+    .default("0 4 * * *"),
+    SCHEDULE[0],
 ];
 
 const PLACES: &[Field] = &[

@@ -323,6 +323,7 @@ fn service() -> impl Strategy<Value = ServiceSpec> {
                 standbys: vec![],
                 availability: None,
                 disposable: vec![],
+                auto_update: None,
                 may_end: false,
                 per_node: false,
             }

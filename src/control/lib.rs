@@ -8,6 +8,7 @@ pub mod certificates;
 pub mod dispatch;
 pub mod dns;
 pub mod domains;
+pub mod image_updates;
 pub mod ingress;
 pub mod isolation;
 pub mod leader;

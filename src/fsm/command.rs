@@ -7,6 +7,7 @@ use mill_model::adoption::AdoptionChanges;
 use mill_model::compose::ProjectOrigin;
 use mill_model::grant::Grant;
 use mill_model::maintenance::Maintenance;
+use mill_model::names::VolumeName;
 use mill_model::node::NodeFacts;
 use mill_model::volume::ReplicaPath;
 use mill_model::{
@@ -26,6 +27,7 @@ use crate::deploy::{Outcome, StepReason, StepState};
 use crate::domain::DomainChange;
 use crate::idempotency::IdempotencyKey;
 use crate::image::NewImage;
+use crate::image_update::ImageCheck;
 use crate::keys::{KeyRotation, ResealedValues};
 use crate::mirror::MirrorCommand;
 use crate::node::Admission;
@@ -213,6 +215,10 @@ pub enum Command {
     SetAdoptions(AdoptionChanges),
     /// Records the pinned images of services that aren't deployed.
     RecordPulls(ProjectName, BTreeMap<WorkloadName, ImageRef>),
+    /// Records the check of a tag.
+    RecordImageCheck(ProjectName, ImageRef, Box<ImageCheck>),
+    /// Deploys the image that the last check of a tag has found, after these backups.
+    DeployNewerImage(ProjectName, ImageRef, BTreeMap<VolumeName, String>),
     /// Deletes the volumes, secrets, images and certificates of a project of which nothing runs, and forgets it.
     PurgeProject {
         project: ProjectName,

@@ -318,6 +318,9 @@ pub const MIRRORS: u32 = 28;
 /// The first level at which the state records purges.
 pub const PURGE_RECORDS: u32 = 28;
 
+/// The first level at which a service can have `auto-update`.
+const AUTO_UPDATES: u32 = 28;
+
 /// Levels before this one have no cluster any more: what they know isn't told apart from it.
 const OLDEST: u32 = 2;
 

@@ -27,6 +27,7 @@ pub mod epoch;
 pub mod event;
 pub mod idempotency;
 pub mod image;
+pub mod image_update;
 pub mod keys;
 pub mod layer;
 pub mod level;

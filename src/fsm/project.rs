@@ -6,11 +6,13 @@ use std::sync::Arc;
 use imbl::{OrdMap, Vector};
 use mill_model::maintenance::Maintenance;
 use mill_model::{
-    DeployId, Digest, ProjectName, ProjectSpec, ServiceSpec, SpecHash, TaskSpec, Timestamp, WorkloadName,
+    DeployId, Digest, ImageRef, ProjectName, ProjectSpec, ServiceSpec, SpecHash, TaskSpec, Timestamp,
+    WorkloadName,
 };
 
 use crate::alloc::Version;
 use crate::deploy::{DeployKind, Outcome, Target};
+use crate::image_update::ImageCheck;
 use crate::{service_hash, task_hash};
 
 /// A project that was deployed at least once.
@@ -26,6 +28,8 @@ pub struct Project {
     pub changed_at: Timestamp,
     /// The page that its routes serve in place of its services.
     pub maintenance: Option<Arc<Maintenance>>,
+    /// The last checks of its services with `auto-update`, by tag.
+    pub image_checks: OrdMap<ImageRef, ImageCheck>,
 }
 
 /// A service that shall run.
@@ -91,6 +95,7 @@ impl Project {
             history: Vector::new(),
             changed_at: now,
             maintenance: None,
+            image_checks: OrdMap::new(),
         }
     }
 
@@ -162,7 +167,7 @@ mod tests {
     }
 
     fn record(digit: &str, outcome: Outcome) -> DeployRecord {
-        let image = "r.test/web:v1".parse::<mill_model::ImageRef>().unwrap().pinned(digest(digit));
+        let image = "r.test/web:v1".parse::<ImageRef>().unwrap().pinned(digest(digit));
         let task = TaskSpec::new("web".parse().unwrap(), image);
         let target = ProjectSpec { name: "shop".parse().unwrap(), services: vec![], tasks: vec![task] };
         DeployRecord {

@@ -174,6 +174,12 @@ pub struct ImageRef {
 }
 
 impl ImageRef {
+    /// Returns the reference without its digest.
+    #[must_use]
+    pub fn unpinned(&self) -> Self {
+        Self { digest: None, ..self.clone() }
+    }
+
     /// The same image, pinned to `digest`. The tag stays, for people to read.
     #[must_use]
     pub fn pinned(&self, digest: Digest) -> Self {

@@ -113,6 +113,10 @@ fn service(spec: &ServiceSpec) -> Fields {
     fields.maybe("update canary", (*canary > 0).then(|| canary.to_string()));
     fields.maybe("update monitor", monitor.map(time));
     fields.maybe("update promote-after", promote_after.map(time));
+    if let Some(policy) = &spec.auto_update {
+        let zone = policy.time_zone.as_deref().unwrap_or("UTC");
+        fields.set("auto-update", format!("{} at {} ({zone})", policy.action.word(), policy.schedule));
+    }
     fields.list("depends-on", spec.depends_on.iter().map(ToString::to_string));
     fields.list("depends-on until started", spec.awaits_start.iter().map(ToString::to_string));
     fields.list("depends-on not required", spec.optional_dependencies.iter().map(ToString::to_string));

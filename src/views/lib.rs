@@ -13,6 +13,7 @@ pub mod exposure;
 pub mod failures;
 pub mod fields;
 mod gap;
+mod image_updates;
 pub mod images;
 pub mod inspect;
 mod local_status;

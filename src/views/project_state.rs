@@ -121,8 +121,10 @@ fn images(
     project: &ProjectName,
     spec: Option<&ProjectSpec>,
 ) -> BTreeMap<WorkloadName, ImageRef> {
+    // A deploy that is queued behind an automatic update must not bring the earlier image back.
     let deployed = spec
         .into_iter()
+        .chain(cluster.open_deploys(project).map(|deploy| &*deploy.target))
         .flat_map(ProjectSpec::workloads)
         .map(|(name, container, _)| (name.clone(), container.image.clone()));
     deployed

@@ -106,6 +106,7 @@ pub fn of_cluster(view: &View<'_>, now: Timestamp) -> Vec<Warning> {
     all.extend(crate::missing_data::warnings(view.cluster));
     all.extend(crate::stuck_jobs::warnings(view.cluster, now));
     all.extend(crate::adoptions::warnings(view.cluster));
+    all.extend(crate::image_updates::warnings(view.cluster));
     all.extend(crate::standbys::warnings(view, now));
     all.extend(crate::mirrors::warnings(view));
     all.extend(crate::availability::warnings(view));

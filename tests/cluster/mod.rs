@@ -22,6 +22,7 @@ mod domains;
 mod first_deploy;
 mod formation;
 mod full_restore;
+mod image_updates;
 mod images;
 mod initial_data;
 mod keys;

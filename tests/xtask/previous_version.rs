@@ -15,7 +15,7 @@ const TESTED_LEVEL: u32 = 28;
 
 /// The same for the wire schema, as `git rev-parse --short=12 HEAD:protos/mill` prints it. With any other, CI runs
 /// the upgrade from the newest release.
-const TESTED_SCHEMA: &str = "9a94f872f39a";
+const TESTED_SCHEMA: &str = "470eb8decf89";
 
 const SCHEMA: &str = "protos/mill";
 

@@ -73,6 +73,7 @@ pub(crate) fn service(name: &str, image: &str, replicas: u32) -> ServiceSpec {
         standbys: vec![],
         availability: None,
         disposable: vec![],
+        auto_update: None,
         may_end: false,
         per_node: false,
     }

@@ -99,6 +99,7 @@ fn add_service(all: &mut Resources, service: ServiceSpec) {
         container, routes, listen,
         // `allow` lets others in, and reaches nothing.
         name: _, replicas: _, per_node: _, may_end: _, health: _, allow: _, aliases: _, backups: _, standbys: _,
+        auto_update: _,
         availability: _, disposable: _, update: _, depends_on: _, awaits_start: _, optional_dependencies: _, restarts_with: _, place: _,
     } = service;
     all.extend(listen.iter().map(|port| ("port", port.at.number.to_string())));

@@ -1,5 +1,6 @@
-//! An update that leaves nothing running in between is pointed out, and canaries that can't run are refused.
+//! An update that leaves nothing running in between is pointed out, and canaries or automatic updates that can't work are refused.
 
+use mill_model::pushed_image::CLUSTER_REGISTRY;
 use mill_model::spec::UpdateOrder;
 
 use crate::code::Code;
@@ -17,6 +18,21 @@ pub(super) fn check(workload: &Workload, out: &mut DiagnosticSink) {
     }
     check_canary(workload, service, out);
     check_overlap(workload, service, out);
+    check_auto_update(workload, service, out);
+}
+
+fn check_auto_update(workload: &Workload, service: &Service, out: &mut DiagnosticSink) {
+    let (Some(policy), Ok(image)) = (&service.auto_update, &workload.container.image) else { return };
+    let (reason, hint) = if image.value.registry == CLUSTER_REGISTRY {
+        ("it is built or pushed, and no registry has it", "remove `auto-update`")
+    } else if image.value.digest.is_some() {
+        ("its digest pins it", "remove `auto-update`, or the digest")
+    } else {
+        return;
+    };
+    let finding =
+        RawDiagnostic::new(Code::BadImage, policy.span, "this image can't be updated automatically");
+    out.error(finding.because(reason).hint(hint));
 }
 
 /// A replica that starts beside its predecessor can't have that one's anonymous volumes.

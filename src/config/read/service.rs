@@ -5,11 +5,11 @@ use std::time::Duration;
 use mill_model::availability::Availability;
 use mill_model::limits;
 use mill_model::names::{ProjectName, WorkloadName};
-use mill_model::spec::{UpdateOrder, defaults};
+use mill_model::spec::{AutoUpdate, UpdateAction, UpdateOrder, defaults};
 
 use super::container::{self, choice};
 use super::fields::{Field, Fields};
-use super::values::{self, texts};
+use super::values::{self, Read, missing, text, texts};
 use super::{head, health, implied_ports, reach, route};
 use crate::code::Code;
 use crate::draft::{DependencyConditions, Kind, Service, Update, Workload};
@@ -17,7 +17,7 @@ use crate::kdl::{Entry, Value};
 use crate::raw_diagnostic::{DiagnosticSink, RawDiagnostic};
 use crate::reference::SERVICE;
 use crate::span::Spanned;
-use crate::value::{host, name};
+use crate::value::{host, name, schedule};
 use crate::{ImagePorts, check};
 
 /// Shortest deadline of an update: starting a container takes a tenth of it.
@@ -63,6 +63,7 @@ pub(super) fn read(
             Some(choice(field, &words, out).ok()?.value)
         }),
         disposable: disposable(&fields, out),
+        auto_update: fields.one("auto-update").and_then(|field| auto_update(field, &fields.owner, out).ok()),
         update: fields
             .one("update")
             .map_or_else(|| default_update(&fields), |field| update(field, &fields, out)),
@@ -123,6 +124,23 @@ fn update(field: &Field<'_>, fields: &Fields<'_>, out: &mut DiagnosticSink) -> U
     update.promote_after =
         inner.one("promote-after").and_then(|f| values::duration(f, DEADLINE_MIN, out).ok());
     update
+}
+
+fn auto_update(field: &Field<'_>, owner: &str, out: &mut DiagnosticSink) -> Read<AutoUpdate> {
+    let node = field.node.ok_or_else(|| missing(field, out))?;
+    let inner = Fields::of(node, field.known, owner, out);
+    let words = [UpdateAction::Notify, UpdateAction::Deploy].map(|action| (action.word(), action));
+    let action = choice(&field.without_fields(), &words, out);
+    let times = inner.one("schedule").and_then(|f| text(f, out).and_then(|it| schedule::read(it, out)).ok());
+    let zone =
+        inner.one("time-zone").and_then(|f| text(f, out).and_then(|it| schedule::read_zone(it, out)).ok());
+
+    let policy = AutoUpdate {
+        action: action?.value,
+        schedule: times.map_or_else(|| defaults::AUTO_UPDATE_SCHEDULE.to_owned(), |times| times.value),
+        time_zone: zone.map(|zone| zone.value),
+    };
+    Ok(Spanned::new(policy, field.span))
 }
 
 fn disposable(fields: &Fields<'_>, out: &mut DiagnosticSink) -> Vec<Spanned<String>> {

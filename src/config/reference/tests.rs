@@ -45,6 +45,7 @@ fn every_example_of_a_property_is_accepted_as_property_and_as_child() {
         ("secret", "secret \"s\"", "path=\"/s\""),
         ("stop", "stop", ""),
         ("update", "update", ""),
+        ("auto-update", "auto-update \"notify\"", ""),
     ] {
         let known = SERVICE.iter().find(|field| field.name == owner).unwrap();
         for field in known.fields {

@@ -10,9 +10,9 @@ use mill_fsm::Cluster;
 use mill_model::names::VolumeName;
 use mill_model::pushed_image::CLUSTER_REGISTRY;
 use mill_model::schedule::NEVER;
-use mill_model::{ProjectSpec, ServiceSpec, VolumeId};
+use mill_model::{ProjectName, ProjectSpec, ServiceSpec, VolumeId};
 
-use super::is_excluded;
+use super::{is_excluded, schedule_of};
 
 /// Lists the scheduled volumes of the services that get another image from a registry, also after the project was taken down.
 pub fn due_before(cluster: &Cluster, target: &ProjectSpec) -> Vec<VolumeName> {
@@ -31,12 +31,47 @@ pub fn due_before(cluster: &Cluster, target: &ProjectSpec) -> Vec<VolumeName> {
     };
 
     let mut names = BTreeSet::new();
-    for ServiceSpec { name, container, place, .. } in target.services.iter().filter(is_updated) {
-        names.extend(container.persistent_volumes().filter(|it| !it.read_only).map(|it| it.name.clone()));
-        let anonymous = cluster.anonymous_volumes(&target.name).filter(|(.., owner)| owner.service == *name);
-        names.extend(anonymous.map(|(id, ..)| id.name.clone()));
-        let directories = cluster.directories_of(&target.name, container, place).into_iter();
-        names.extend(directories.filter(|(.., may_write)| *may_write).map(|(id, ..)| id.name.clone()));
+    for spec in target.services.iter().filter(is_updated) {
+        names.extend(written_volumes(cluster, &target.name, spec).into_iter().map(|(name, _)| name));
     }
     names.into_iter().filter(is_scheduled).collect()
+}
+
+/// Lists the volumes that are backed up before an automatic update of some services: all of the project that have a schedule, because
+/// an application may convert its database too.
+///
+/// # Errors
+/// Returns a volume of these services that has no schedule, and that its config neither excludes nor calls disposable.
+pub fn due_before_update<'a>(
+    cluster: &Cluster,
+    project: &ProjectName,
+    services: impl Iterator<Item = &'a ServiceSpec>,
+) -> Result<Vec<VolumeId>, VolumeId> {
+    let expected =
+        cluster.volumes.iter().filter(|(id, it)| id.project == *project && !is_excluded(cluster, id, it));
+    let (scheduled, unscheduled): (Vec<VolumeId>, Vec<VolumeId>) = expected
+        .map(|(id, _)| id.clone())
+        .partition(|id| cluster.writable_store().is_some() && schedule_of(cluster, id).is_some());
+
+    for spec in services {
+        for (name, is_disposable) in written_volumes(cluster, project, spec) {
+            let id = VolumeId::new(project, &name);
+            if !is_disposable && unscheduled.contains(&id) {
+                return Err(id);
+            }
+        }
+    }
+    Ok(scheduled)
+}
+
+/// Lists the volumes that a service may write, and whether each is disposable.
+fn written_volumes(cluster: &Cluster, project: &ProjectName, spec: &ServiceSpec) -> Vec<(VolumeName, bool)> {
+    let named = spec.container.persistent_volumes().filter(|mount| !mount.read_only);
+    let anonymous = cluster.anonymous_volumes(project).filter(|(.., owner)| owner.service == spec.name);
+    let directories = cluster.directories_of(project, &spec.container, &spec.place).into_iter();
+    named
+        .map(|mount| (mount.name.clone(), spec.is_disposable(&mount.path)))
+        .chain(anonymous.map(|(id, _, owner)| (id.name.clone(), spec.is_disposable(&owner.path))))
+        .chain(directories.filter(|(.., may_write)| *may_write).map(|(id, ..)| (id.name.clone(), false)))
+        .collect()
 }

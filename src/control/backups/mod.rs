@@ -21,7 +21,7 @@ use mill_model::schedule::{NEVER, next_time};
 use mill_model::text::short_id;
 use mill_model::{Timestamp, Timings, VolumeId};
 
-pub use before_deploy::due_before;
+pub use before_deploy::{due_before, due_before_update};
 pub use history::History;
 pub use pauses::{long_pause, pause_remedy};
 pub use schedule::{is_excluded, unprotected, unsaved_mounts};

@@ -24,7 +24,7 @@ pub struct FakeImages {
 struct State {
     /// Digests of tags, by registry, repository and tag.
     tags: BTreeMap<String, Digest>,
-    /// Settings of images, by repository.
+    /// Settings of images, by digest or repository.
     configs: BTreeMap<String, ImageConfig>,
     missing: BTreeSet<String>,
     logins: Logins,
@@ -45,9 +45,10 @@ impl FakeImages {
         self.state().tags.insert(key(image), digest);
     }
 
-    /// Sets the settings of an image, whatever its tag or digest.
+    /// Sets the settings of a pinned image, or else of all images of a repository.
     pub fn set_config(&self, image: &ImageRef, config: ImageConfig) {
-        self.state().configs.insert(image.repository.clone(), config);
+        let key = image.digest.as_ref().map_or(image.repository.as_str(), Digest::as_str);
+        self.state().configs.insert(key.to_owned(), config);
     }
 
     /// The registry doesn't have this image (whatever its tag or digest).
@@ -165,7 +166,9 @@ impl Images for FakeImages {
         if !is_here {
             self.ask(image).await?;
         }
-        Ok(self.state().configs.get(&image.repository).cloned().unwrap_or_default())
+        let configs = &self.state().configs;
+        let own = image.digest.as_ref().and_then(|digest| configs.get(digest.as_str()));
+        Ok(own.or(configs.get(&image.repository)).cloned().unwrap_or_default())
     }
 
     async fn pull(

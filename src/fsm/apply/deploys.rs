@@ -15,7 +15,7 @@ use crate::project_change::NewDeploy;
 use crate::rejected::Rejected;
 
 impl Cluster {
-    pub(super) fn begin_deploy(&mut self, asked: NewDeploy, kept: BTreeSet<WorkloadName>) -> ApplyResult {
+    pub(crate) fn begin_deploy(&mut self, asked: NewDeploy, kept: BTreeSet<WorkloadName>) -> ApplyResult {
         if asked.target.name != asked.project {
             return Err(Rejected::WrongProject);
         }

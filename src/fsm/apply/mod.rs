@@ -160,6 +160,10 @@ impl Cluster {
             Command::SetOrigin(project, origin) => self.set_origin(project, origin),
             Command::SetAdoptions(changes) => Ok(self.set_adoptions(changes)),
             Command::RecordPulls(project, images) => Ok(self.record_pulls(project, images)),
+            Command::RecordImageCheck(project, tag, check) => self.record_image_check(&project, tag, *check),
+            Command::DeployNewerImage(project, tag, backups) => {
+                self.deploy_newer_image(&project, &tag, backups)
+            }
             Command::PurgeProject { project, by, keeps_secrets } => {
                 let mut data = self.project_data(&project);
                 if keeps_secrets {

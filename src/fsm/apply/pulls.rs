@@ -34,7 +34,7 @@ impl Cluster {
         CommandOutput::Plain
     }
 
-    pub(super) fn forget_pulls(&mut self, project: &ProjectName, is_meant: impl Fn(&WorkloadName) -> bool) {
+    pub(crate) fn forget_pulls(&mut self, project: &ProjectName, is_meant: impl Fn(&WorkloadName) -> bool) {
         let rest = self.pulls.iter().cloned().map(|(own, mut images)| {
             images.retain(|name, _| own != *project || !is_meant(name));
             (own, images)

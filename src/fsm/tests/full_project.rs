@@ -146,6 +146,11 @@ pub(super) fn everything() -> Arc<ProjectSpec> {
         standbys: vec![standby()],
         availability: Some(if number == 0 { Availability::Normal } else { Availability::High }),
         disposable: vec!["/cache".to_owned()],
+        auto_update: Some(mill_model::spec::AutoUpdate {
+            action: mill_model::spec::UpdateAction::Deploy,
+            schedule: "0 5 * * sun".to_owned(),
+            time_zone: Some("Asia/Tokyo".to_owned()),
+        }),
     };
     let services = probes().into_iter().enumerate().map(service).collect();
     let task = TaskSpec {

@@ -10,6 +10,7 @@ mod certificates;
 mod cloud;
 mod compose;
 mod domains;
+mod image_updates;
 mod mirrors;
 mod network;
 mod notify;
@@ -361,6 +362,7 @@ fn written() -> String {
     standbys::fails_over(&mut author);
     mirrors::fails_over(&mut author);
     domains::keeps_records(&mut author);
+    image_updates::deploys_a_newer_image(&mut author);
     network::assigns_addresses(&mut author);
     deploys_everything(&mut author);
     certificates::orders_certificates(&mut author);

@@ -174,6 +174,12 @@ impl Wire for Command {
                     .map(|(project, it)| super::adoption::to_message(project, it.as_ref()))
                     .collect(),
             }),
+            Command::RecordImageCheck(project, tag, check) => {
+                Kind::RecordImageCheck(super::image_update::record_to_message(project, tag, check))
+            }
+            Command::DeployNewerImage(project, tag, backups) => {
+                Kind::DeployNewerImage(super::image_update::deploy_to_message(project, tag, backups))
+            }
             Command::RecordPulls(project, images) => {
                 Kind::RecordPulls(super::origin::pulls_to_message(project, images))
             }
@@ -309,6 +315,8 @@ fn command(kind: Kind, level: u32) -> Result<Command, Malformed> {
         }
         Kind::RecordPulls(message) => super::origin::read_pulls(&message)
             .map(|(project, images)| Command::RecordPulls(project, images))?,
+        Kind::RecordImageCheck(message) => super::image_update::read_record(message)?,
+        Kind::DeployNewerImage(message) => super::image_update::read_deploy(message)?,
         Kind::SetOrigin(message) => super::origin::read_command(message)?,
         Kind::SetMaintenance(message) => super::maintenance::read_command(message)?,
         Kind::PurgeProject(message) => super::origin::read_purge(message)?,

@@ -26,6 +26,7 @@ pub fn service_hash(spec: &ServiceSpec) -> SpecHash {
         standbys: vec![],
         is_highly_available: None,
         disposable: vec![],
+        auto_update: None,
         ..spec.wire()
     };
     digest("service", &message.encode_to_vec())

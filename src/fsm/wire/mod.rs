@@ -16,6 +16,7 @@ mod event;
 mod grant;
 pub(crate) mod hash;
 mod image;
+mod image_update;
 mod keys;
 mod maintenance;
 mod mirror;

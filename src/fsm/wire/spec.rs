@@ -55,6 +55,7 @@ impl Wire for ServiceSpec {
             backups: self.backups.iter().map(Wire::wire).collect(),
             is_highly_available: self.availability.map(|it| it == Availability::High),
             disposable: self.disposable.clone(),
+            auto_update: self.auto_update.as_ref().map(Wire::wire),
             standbys: self.standbys.iter().map(Wire::wire).collect(),
             update: Some(self.update.wire()),
             depends_on: self.depends_on.iter().map(ToString::to_string).collect(),
@@ -83,6 +84,7 @@ pub(super) fn service(message: pb::ServiceSpec) -> Result<ServiceSpec, Malformed
             .is_highly_available
             .map(|high| if high { Availability::High } else { Availability::Normal }),
         disposable: message.disposable,
+        auto_update: message.auto_update.map(super::image_update::read_policy),
         standbys: each(message.standbys, super::standby::policy)?,
         update: update(&required(message.update, "update")?)?,
         depends_on: texts(&message.depends_on, "depends_on")?,

@@ -183,6 +183,7 @@ impl Wire for Project {
             history: self.history.iter().map(Wire::wire).collect(),
             changed_at_ms: self.changed_at.0,
             maintenance: self.maintenance.as_deref().map(Wire::wire),
+            image_checks: self.image_checks.iter().map(super::image_update::to_message).collect(),
         }
     }
 }
@@ -196,6 +197,7 @@ fn project(message: pb::Project) -> Result<Project, Malformed> {
         tasks: by_name(tasks, |task| task.spec.name.clone()),
         history: each(message.history, past)?.into_iter().collect(),
         changed_at: time(message.changed_at_ms),
+        image_checks: each(message.image_checks, super::image_update::read)?.into(),
         maintenance: message.maintenance.map(super::maintenance::read).transpose()?,
     })
 }

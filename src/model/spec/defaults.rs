@@ -23,6 +23,8 @@ pub const UPDATE_PARALLEL: u32 = 1;
 pub const UPDATE_DEADLINE: Duration = Duration::from_secs(600);
 /// For a service without a health check. It is Swarm's default, and covers a program that fails while it loads.
 pub const UPDATE_MONITOR: Duration = Duration::from_secs(5);
+/// Daily, and an hour after the nightly backups, whose data the backup before an update then needn't upload.
+pub const AUTO_UPDATE_SCHEDULE: &str = "0 4 * * *";
 /// `mode` of a secret's file: its owner's alone.
 pub const SECRET_MODE: u32 = 0o400;
 /// `timeout` of a task

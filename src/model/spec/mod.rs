@@ -3,6 +3,7 @@
 //! `src/config` creates these types from text, `src/fsm` stores them, and a node runs them. Lists keep the order of
 //! the config.
 
+mod auto_update;
 mod container;
 pub mod defaults;
 mod files;
@@ -18,6 +19,7 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+pub use self::auto_update::{AutoUpdate, UpdateAction};
 pub use self::container::{ContainerSpec, EnvVar, SecretFile, Stop};
 pub use self::files::{ConfigFile, FileContent, FileEntry, FileSummary};
 pub use self::health::{HealthCheck, OnFailure, Probe};
@@ -95,6 +97,9 @@ pub struct ServiceSpec {
     pub disposable: Vec<String>,
     /// Settings for replacing an old version by a new one.
     pub update: Update,
+    /// Absent if its tag is resolved only by a deploy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub auto_update: Option<AutoUpdate>,
     /// Workloads that must be healthy, or have succeeded, before this one is started in a deploy.
     pub depends_on: Vec<WorkloadName>,
     /// Those of `depends_on` that only need to have started.
@@ -366,6 +371,7 @@ impl ServiceSpec {
             listen: vec![],
             allow: vec![],
             update: Update::default(),
+            auto_update: None,
             depends_on: vec![],
             awaits_start: vec![],
             optional_dependencies: vec![],

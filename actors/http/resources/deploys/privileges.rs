@@ -167,6 +167,7 @@ mod tests {
         let version = Version { hash: service_hash(&spec), restarts: 0 };
         let project = Project {
             maintenance: None,
+            image_checks: Default::default(),
             name: admins.name.clone(),
             services: [(spec.name.clone(), Service { spec, version, is_stopped: false })]
                 .into_iter()

@@ -16,18 +16,19 @@ use crate::normalize::RELATIVE;
 use crate::tree::Node;
 
 /// Beginnings of the names of images that do nothing but manage Docker.
-const DOCKER_TOOLS: [&str; 10] = [
+const DOCKER_TOOLS: [&str; 8] = [
     "acme-companion",
     "autoheal",
-    "diun",
     "docker-gen",
     "docker-socket-proxy",
     "dockge",
     "dozzle",
     "ofelia",
     "portainer",
-    "watchtower",
 ];
+
+/// The same for those that `auto-update` replaces.
+const IMAGE_WATCHERS: [&str; 2] = ["diun", "watchtower"];
 
 impl Converter<'_> {
     pub(in crate::convert) fn check_declared_kind(&mut self, mount: &Node) {
@@ -95,6 +96,8 @@ impl Converter<'_> {
         let name = program(service);
         let hint = if PROXIES.contains(&name) {
             "add `x-mill: {docker-socket: drop-service}` to the service: Mill's own proxy then serves the host names of this project's services, unless this proxy may restrict access to them"
+        } else if IMAGE_WATCHERS.iter().any(|tool| name.starts_with(tool)) {
+            "add `x-mill: {docker-socket: drop-service}` to the service, and `x-mill: {auto-update: deploy}` or `notify` to those that it watched"
         } else if DOCKER_TOOLS.iter().any(|tool| name.starts_with(tool)) {
             "add `x-mill: {docker-socket: drop-service}` to the service: it only works with Docker"
         } else {

@@ -1,0 +1,219 @@
+//! Tests the scheduled checks of tags, and the deploys of newer images.
+
+use std::fs;
+use std::time::Duration;
+
+use mill_cli::Exit;
+use mill_drivers::clock::Clock as _;
+use mill_drivers::containers::Script;
+use mill_drivers::images::{ImageConfig, PullError};
+use mill_model::{Digest, ImageRef};
+
+use super::backups::set_store;
+use super::client::{Client, only_node, run_test};
+use super::machine::TestNode;
+use super::standbys::problem;
+use super::{ms, pass, secs, until};
+
+const DEPLOY: &str = "x-mill: {auto-update: {deploy: {schedule: '*/5 * * * *'}}}";
+
+struct Project {
+    node: TestNode,
+    root: Client,
+}
+
+impl Project {
+    /// `APP` stands for the image that gets updates, and `DEPLOY` for the setting.
+    async fn deployed(services: &str) -> Self {
+        let node = only_node().await;
+        let root = Client::on_node(&node);
+        jump_to_next_check(&node);
+        node.fakes.images.set_tag(&tag(), digest('a'));
+        let services = services.replace("APP", &format!("image: {}", tag())).replace("DEPLOY", DEPLOY);
+        root.write("compose.yaml", &format!("services:\n{services}\nvolumes: {{data: {{}}}}"));
+        root.expect("up", Exit::Ok).await;
+        pass(secs(2)).await;
+        Self { node, root }
+    }
+
+    /// Moves the tag, and waits for the next check with its deploy.
+    async fn release(&self, digit: char) {
+        self.node.fakes.images.set_tag(&tag(), digest(digit));
+        jump_to_next_check(&self.node);
+        pass(secs(5)).await;
+        until("the update has ended", async || {
+            let cluster = self.node.cluster();
+            let pending = cluster.volumes.values().filter(|it| it.backups.requested_at.is_some()).count();
+            pass(secs(2)).await;
+            let open = self.node.cluster().active_deploys().len();
+            if pending + open == 0 { Ok(()) } else { Err(format!("{pending} backups, {open} deploys")) }
+        })
+        .await;
+    }
+
+    /// Returns the first digit of each container's digest, for those with the tag.
+    fn digests(&self) -> String {
+        let spec = self.node.cluster().projects.values().next().unwrap().spec();
+        let images = spec.containers().map(|it| &it.image).filter(|image| image.unpinned() == tag());
+        images.map(|image| format!("{:.1}", image.digest.as_ref().unwrap().hex())).collect()
+    }
+
+    async fn reports(&self, kind: &str, text: &str) {
+        let found = problem(&self.node.api(), kind).await;
+        assert!(found.contains(text), "{found}");
+    }
+}
+
+/// The clock starts at the real time. After this, no check comes between the steps of a test.
+fn jump_to_next_check(node: &TestNode) {
+    let interval = 5 * 60 * 1000;
+    node.fakes.clock.jump_forward(ms(interval - node.fakes.clock.now().0 % interval));
+}
+
+fn tag() -> ImageRef {
+    "registry.test/app:v1".parse().unwrap()
+}
+
+fn digest(digit: char) -> Digest {
+    format!("sha256:{}", String::from(digit).repeat(64)).parse().unwrap()
+}
+
+#[test]
+fn newer_image_is_reported_until_a_user_deploys_it() {
+    run_test(async || {
+        let project = Project::deployed("  web: {APP, x-mill: {auto-update: notify}}").await;
+        project.node.fakes.images.set_tag(&tag(), digest('b'));
+        for _ in 0..48 {
+            project.node.fakes.clock.jump_forward(Duration::from_mins(30));
+            pass(secs(2)).await;
+        }
+        project.reports("image_update", "notes/web: registry.test/app:v1 is now bbbb").await;
+        assert_eq!(project.digests(), "a");
+
+        project.root.expect("up --pull always", Exit::Ok).await;
+        assert!(!project.root.run("status").await.text.contains("newer image"));
+    });
+}
+
+#[test]
+fn update_needs_a_backup_and_takes_the_migration_along() {
+    run_test(async || {
+        let project = Project::deployed(
+            "  web: {APP, DEPLOY, volumes: ['data:/data'], depends_on: [db]}
+  db: {image: registry.test/db:v1, volumes: [/db]}
+  idle: {image: registry.test/idle:v1}
+  migrate: {APP, x-mill: {task: true, on-deploy: false}}",
+        )
+        .await;
+        project.root.expect("stop idle", Exit::Ok).await;
+        project.release('b').await;
+        project.reports("image_update", "notes/data has no backup schedule").await;
+
+        let lost = tempfile::tempdir().unwrap();
+        set_store(&project.node.api(), &lost).await;
+        project.root.expect("backup schedule nightly", Exit::Ok).await;
+        fs::remove_dir_all(lost.path()).unwrap();
+        project.release('b').await;
+        project.reports("image_update", "isn't deployed: the backup of").await;
+        assert_eq!(project.digests(), "aa");
+
+        let store = tempfile::tempdir().unwrap();
+        set_store(&project.node.api(), &store).await;
+        project.release('b').await;
+        assert_eq!(project.digests(), "bb");
+        assert_eq!(project.node.fakes.containers.running().len(), 2);
+        let history = project.root.expect("history", Exit::Ok).await;
+        assert!(["auto-update", "data=", "anon-db"].iter().all(|it| history.contains(it)), "{history}");
+
+        project.root.expect("compose up -d web", Exit::Ok).await;
+        assert_eq!(project.digests(), "bb");
+    });
+}
+
+#[test]
+fn digest_that_failed_or_was_rolled_back_is_not_tried_again() {
+    run_test(async || {
+        let project = Project::deployed(
+            "  web: {APP, DEPLOY, restart: always}\n  migrate: {APP, x-mill: {task: true, on-deploy: false}}",
+        )
+        .await;
+        let containers = &project.node.fakes.containers;
+        containers.script("app", Script { ends: Some((ms(100), 1)), ..Script::default() });
+        project.release('b').await;
+        project.reports("deploy_failed", "web").await;
+        project.reports("image_update", "rolled back").await;
+
+        containers.script("app", Script::default());
+        for line in ["compose up -d web", "compose up -d --force-recreate web"] {
+            project.root.expect(line, Exit::Ok).await;
+        }
+        project.release('b').await;
+        project.reports("image_update", "has tried it already").await;
+        assert!(project.digests().starts_with('a'));
+
+        project.release('c').await;
+        assert_eq!(project.digests(), "cc");
+        project.root.expect("rollback", Exit::Ok).await;
+        project.release('c').await;
+        assert!(project.digests().starts_with('a'));
+
+        let file = fs::read_to_string(project.root.path("compose.yaml")).unwrap();
+        project.root.write("compose.yaml", &file.replace(&format!("{DEPLOY}, "), ""));
+        project.root.expect("compose up -d", Exit::Ok).await;
+        assert!(project.digests().starts_with('a'));
+    });
+}
+
+#[test]
+fn compose_up_during_an_update_keeps_the_new_image() {
+    run_test(async || {
+        let project = Project::deployed("  web: {APP, DEPLOY}").await;
+        project.node.fakes.images.set_tag(&tag(), digest('b'));
+        jump_to_next_check(&project.node);
+        until("the update has begun", async || {
+            if project.node.cluster().active_deploys().is_empty() { Err(String::new()) } else { Ok(()) }
+        })
+        .await;
+
+        project.root.expect("compose up -d", Exit::Ok).await;
+        assert_eq!(project.digests(), "b");
+    });
+}
+
+#[test]
+fn doubtful_update_becomes_a_notification() {
+    run_test(async || {
+        let project = Project::deployed("  web: {APP, DEPLOY}\n  worker: {APP}").await;
+        let volumes = Some([("/new".to_owned(), serde_json::json!({}))].into());
+        let config = ImageConfig { volumes, ..ImageConfig::default() };
+        project.node.fakes.images.set_config(&tag().pinned(digest('b')), config);
+
+        for (digit, reason) in [('b', "another `VOLUME`"), ('c', "`worker` has the same tag")] {
+            project.release(digit).await;
+            project.reports("image_update", reason).await;
+            assert_eq!(project.digests(), "aa");
+        }
+    });
+}
+
+#[test]
+fn rate_limited_registry_is_left_alone_for_a_while() {
+    run_test(async || {
+        let project = Project::deployed("  web: {APP, DEPLOY}").await;
+        let registry = tag().registry;
+        project.node.fakes.images.fail_next(PullError::RateLimited {
+            registry,
+            has_login: false,
+            retry_after: None,
+        });
+        for _ in 0..3 {
+            project.release('b').await;
+            project.reports("image_check", "registry.test").await;
+        }
+        assert_eq!(project.digests(), "a");
+
+        pass(secs(60)).await;
+        project.release('b').await;
+        assert_eq!(project.digests(), "b");
+    });
+}
