@@ -20,14 +20,14 @@ use super::tool::Tool;
 use super::{Context as _, Failed, PollResult, namespaces, processes, until};
 
 /// Version of the Debian build. It changes when the Debian is built differently, so that an earlier one isn't used.
-pub const VERSION: u32 = 3;
+pub const VERSION: u32 = 4;
 
 /// Time limit from power-on to a prompt. An idle machine takes two seconds.
 const UP_WITHIN: Duration = Duration::from_secs(120);
 
 /// Packages of a machine: systemd, those that Mill's package expects, and those of a rented server.
 const PACKAGES: &str = "systemd,systemd-sysv,dbus,containerd,runc,iproute2,e2fsprogs,nftables,init-system-helpers,\
-    ca-certificates,openssh-server,sudo,ufw";
+    ca-certificates,openssh-server,sudo,ufw,cloud-init,curl";
 
 /// nspawn shows cgroups read-only to a machine that uses the older hierarchies, and the kernel's settings to all; here
 /// containers are to have cgroups, and the network is the machine's own.
@@ -85,6 +85,7 @@ pub fn prepare(folder: &Path) -> Result<(), Failed> {
     put("etc/hostname", "box\n")?;
     put("etc/hosts", "127.0.0.1 localhost box\n")?;
     put("etc/machine-id", "")?;
+    put("etc/cloud/cloud-init.disabled", "")?;
     put("etc/systemd/system/writable.service", WRITABLE)?;
     // what its services say is seen from outside, also of one that doesn't come up
     fs::create_dir_all(folder.join("etc/systemd/journald.conf.d")).or_fail("the journal's settings")?;

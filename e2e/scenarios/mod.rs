@@ -25,6 +25,7 @@ mod canaries;
 mod checks;
 mod clean;
 mod cloud;
+mod cloud_init;
 mod compose;
 mod compose_data;
 mod daemon_down;
@@ -164,6 +165,7 @@ pub const FURTHER: &[Scenario] = &[
     plain_reboot::PLAIN_REBOOT,
     transfers::UNDER_LOAD,
     behind_nat::BEHIND_NAT,
+    cloud_init::JOIN,
     standbys::SHOP_FAILS_OVER,
     availability::SNAPSHOTS,
     compose::THREE,
