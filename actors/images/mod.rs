@@ -152,7 +152,7 @@ pub(crate) fn disk_reserve(disk: &Disk) -> u64 {
     IMAGES_LEAVE_FREE_BYTES.min(disk.size.0 / 10)
 }
 
-fn is_tight(disk: &Disk) -> bool {
+pub(crate) fn is_tight(disk: &Disk) -> bool {
     disk.free.0 < disk_reserve(disk)
 }
 

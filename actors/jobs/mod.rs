@@ -3,6 +3,7 @@
 mod domains;
 mod durations;
 mod epoch;
+mod failover_images;
 mod image_copies;
 mod image_updates;
 mod key_rotation;
@@ -27,6 +28,7 @@ pub fn start(ctx: &ActorContext<impl Actor>, context: &JobContext) -> Result<(),
     context.spawn(ctx, "domains", domains::DomainRecords::new)?;
     context.spawn(ctx, "durations", durations::Durations::new)?;
     context.spawn(ctx, "epoch", epoch::EpochRecord)?;
+    context.spawn(ctx, "failover-images", failover_images::FailoverImages::new)?;
     context.spawn(ctx, "image-copies", image_copies::CopyJob::new)?;
     context.spawn(ctx, "image-updates", image_updates::ImageUpdates::new)?;
     context.spawn(ctx, "key-rotation", key_rotation::KeyRotation)?;

@@ -13,8 +13,9 @@
 //! session, and says again in the next one. A start-first step waits for no word: its alloc's own pull joins the one
 //! under way.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use mill_fsm::Cluster;
 use mill_model::{DeployId, ImageRef, NodeId};
 use mill_scheduler::ReplicaFailure;
 use serde::{Deserialize, Serialize};
@@ -22,6 +23,24 @@ use serde::{Deserialize, Serialize};
 /// Images that a node shall get before allocs need them, each with the latest deploy that wants it: for a new deploy
 /// it is looked anew whether it is there, and failures are counted from the first.
 pub type PrefetchPlan = BTreeMap<ImageRef, DeployId>;
+
+/// Lists the images of the services that would fail over to a node, because it has a mirror or a standby copy of their volumes.
+pub fn failover_images(cluster: &Cluster, node: NodeId) -> BTreeSet<ImageRef> {
+    let mirrors = cluster.mirrors.values().filter(|mirror| mirror.pair.secondary == Some(node));
+    let standbys =
+        cluster.volumes.iter().filter(|(_, it)| it.standby.as_ref().is_some_and(|it| it.node == node));
+    let mut images = BTreeSet::new();
+    for id in mirrors.flat_map(|mirror| mirror.volume_ids()).chain(standbys.map(|(id, _)| id.clone())) {
+        let Some(project) = cluster.projects.get(&id.project) else { continue };
+        let specs = || project.services.values().map(|service| &service.spec);
+        for user in specs().filter(|spec| spec.container.persistent_volumes().any(|it| it.name == id.name)) {
+            let owner = user.container.network_owner().unwrap_or(&user.name);
+            let beside = specs().filter(|spec| spec.container.network_owner().unwrap_or(&spec.name) == owner);
+            images.extend(beside.flat_map(|spec| spec.container.images()).map(ImageRef::untagged));
+        }
+    }
+    images
+}
 
 /// Report of a node on all images that it was ordered to fetch.
 pub type PrefetchReport = BTreeMap<ImageRef, PrefetchStatus>;

@@ -10,6 +10,7 @@ use mill_api::transfers::{
     BEGIN, DELETE_REPLACED, REPLACED, REVERT, RevertRequest, TransferKind, TransferRequest, TransferState,
 };
 use mill_api::{Api, ClientError, volumes};
+use mill_drivers::images::Images as _;
 use mill_drivers::volumes::StandbyCopies as _;
 use mill_model::NodeName;
 
@@ -73,6 +74,9 @@ pub(super) async fn problem(api: &Api, kind: &str) -> String {
 #[tokio::test(start_paused = true)]
 async fn failover_starts_the_service_on_the_copy_and_the_old_node_keeps_its_data() {
     let (mut town, [home, standby, third]) = with_standby(61).await;
+    for (machine, images) in [(standby, 1), (third, 0)] {
+        assert_eq!(town.machines[machine].fakes.images.list().await.unwrap().len(), images);
+    }
     let api = town.machines[third].api();
     let refused = api.call(FAIL_OVER, &id(), &()).await;
     assert!(
