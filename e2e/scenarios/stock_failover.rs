@@ -8,7 +8,6 @@ use serde_json::Value;
 
 use super::compose::write;
 use super::{Scenario, ScenarioSetup};
-use crate::harness::failed::expect;
 use crate::harness::json::Fields as _;
 use crate::harness::ledger::{Database, Ledger};
 use crate::harness::postgres::Session;
@@ -26,7 +25,7 @@ pub(super) const FAILOVER: Scenario = Scenario {
 
 const COMPOSE: &str = include_str!("stock_failover.yaml");
 
-/// Emulated CPUs compute the checksums of 6 GB in this time.
+/// Emulated CPUs compute checksums at 8 MB/s, and the volume without a size gets 2 GB.
 const WITHIN: Duration = Duration::from_secs(1800);
 
 fn run(mut servers: StockServers) -> Result<(), Failed> {
@@ -42,7 +41,7 @@ fn run(mut servers: StockServers) -> Result<(), Failed> {
     store("before-the-mirror")?;
 
     deploy(&servers, "x-mill: {availability: high}")?;
-    let primary = wait_for_mirrors(&servers)?;
+    let primary = wait_for_mirrors(&servers, None)?;
     has_stored(0, "before-the-mirror")?;
     servers.all[usize::from(primary)].run("ip -details link show mill0 | grep wireguard")?;
     store("before-the-power-cut")?;
@@ -66,13 +65,11 @@ fn run(mut servers: StockServers) -> Result<(), Failed> {
     .or_fail("the scenario's output")?;
 
     servers.all[usize::from(primary)].power_on()?;
-    let successor = wait_for_mirrors(&servers)?;
-    expect(successor != primary, "the volumes stay on their new node", successor)?;
+    let successor = wait_for_mirrors(&servers, Some(primary))?;
     ledger.check(WITHIN)?;
 
     servers.laptop.ok(&["reboot", NODES[usize::from(successor)], "--yes"])?;
-    let switched = wait_for_mirrors(&servers)?;
-    expect(switched != successor, "a reboot switches to the mirror", switched)?;
+    let switched = wait_for_mirrors(&servers, Some(successor))?;
     ledger.check(WITHIN)?;
 
     // The server doesn't return, so only a failover passes, and only a shutdown that doesn't hang.
@@ -88,8 +85,9 @@ fn deploy(servers: &StockServers, setting: &str) -> Result<(), Failed> {
     servers.laptop.ok(&["up", "--yes"]).map(drop)
 }
 
-/// Waits until the project would survive any failure, and returns the index of the database's node.
-fn wait_for_mirrors(servers: &StockServers) -> Result<u8, Failed> {
+/// Waits until the project would survive any failure, and returns the index of the database's node. That isn't `former`, which
+/// answers from its old state just after a boot.
+fn wait_for_mirrors(servers: &StockServers, former: Option<u8>) -> Result<u8, Failed> {
     poll(Duration::from_secs(10), "the mirrors are in sync", WITHIN, || {
         let volumes = servers.laptop.json(&["volume", "list"])?;
         let verdicts = servers.laptop.json(&["status", "--availability"])?;
@@ -98,7 +96,8 @@ fn wait_for_mirrors(servers: &StockServers) -> Result<u8, Failed> {
             return Ok(PollResult::No(format!("{volumes} {verdicts}")));
         }
         let data = volumes.list("")?.iter().find(|volume| volume["name"] == "db-data").or_fail("db-data")?;
-        (0..).zip(NODES).find(|(_, name)| data["node"] == *name).map(|it| PollResult::Yes(it.0)).or_fail(data)
+        let (node, _) = (0..).zip(NODES).find(|(_, name)| data["node"] == *name).or_fail(data)?;
+        Ok(if Some(node) == former { PollResult::No(data.to_string()) } else { PollResult::Yes(node) })
     })
 }
 

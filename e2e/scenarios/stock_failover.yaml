@@ -34,5 +34,5 @@ services:
     volumes: ["cache-data:/data"]
 volumes:
   uploads:
-  db-data:
-  cache-data:
+  db-data: {x-mill: {size: 256M}}
+  cache-data: {x-mill: {size: 32M}}
