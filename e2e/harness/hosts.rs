@@ -293,6 +293,7 @@ impl Host {
             let mut left = processes::all();
             left.retain(|process| self.has_process(process.pid));
             left.iter().for_each(|process| drop(processes::kill_9(process.pid)));
+            namespaces::thaw(&self.cgroup_parent()?);
             Ok(PollResult::at(left.is_empty(), left))
         })
     }

@@ -134,7 +134,7 @@ pub fn sweep_cgroups(parent: &str) {
 }
 
 /// On cgroup v1 a frozen process survives SIGKILL, and its PID namespace never ends. A scenario may fail during a backup's freeze.
-fn thaw(parent: &str) {
+pub(super) fn thaw(parent: &str) {
     for state in cgroups(parent).into_iter().map(|path| path.join("freezer.state")).filter(|it| it.exists()) {
         let _ = fs::write(state, "THAWED");
     }
