@@ -3,7 +3,7 @@
 //! # Why
 //! - **All users of a tag in a project move together.** A worker on the old image may not work after the web service's migration.
 //! - **A schedule is a maintenance window.** A missed check isn't made up for in the middle of the day.
-//! - **Nobody is there to ask.** Any doubt turns the deploy into a notification.
+//! - **An update runs unattended.** Any doubt turns the deploy into a notification.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
