@@ -20,7 +20,7 @@ use mill_model::{
 };
 use thiserror::Error;
 
-use crate::backups::due_before_update;
+use crate::backups::{due_before_update, unsaved_mounts};
 
 /// Longest delay of a check. It covers a reboot of the cluster, and a few retries.
 const CHECK_DELAY_MAX: Duration = Duration::from_hours(1);
@@ -68,6 +68,8 @@ pub enum UpdateRefusal {
         "the volume {0} has no backup schedule. Run `mill backup store set`, or give it the schedule `never`"
     )]
     NoBackupSchedule(VolumeId),
+    #[error("nothing backs up the bind mount {0}. Give it a backup schedule, or make it read-only")]
+    UnsavedMount(String),
     #[error("the backup of {0} failed: {1}")]
     BackupFailed(VolumeId, String),
     #[error("another deploy or a backup took too long")]
@@ -157,7 +159,7 @@ impl<'a> WatchedTag<'a> {
         }
         self.check_deployable(cluster, &newer.to)?;
 
-        let volumes = due_before_update(cluster, &self.project.name, self.outdated(&newer.to))
+        let volumes = due_before_update(cluster, self.project)
             .map_err(UpdateRefusal::NoBackupSchedule)?;
         match newer.stage {
             UpdateStage::BackingUp { since } if self.project.changed_at <= since => {
@@ -180,6 +182,9 @@ impl<'a> WatchedTag<'a> {
         }
         if cluster.adoptions.get(name).is_some_and(|adoption| adoption.stage != AdoptionStage::Adopted) {
             return Err(UpdateRefusal::Adoption);
+        }
+        if let Some((_, path)) = unsaved_mounts(cluster).into_iter().find(|(project, _)| *project == name) {
+            return Err(UpdateRefusal::UnsavedMount(path.to_owned()));
         }
 
         // The deploy would start a stopped service, and wouldn't wait for the health of a broken one.

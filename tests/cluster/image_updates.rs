@@ -106,8 +106,6 @@ fn update_needs_a_backup_and_takes_the_migration_along() {
         )
         .await;
         project.root.expect("stop idle", Exit::Ok).await;
-        project.release('b').await;
-        project.reports("image_update", "notes/data has no backup schedule").await;
 
         let lost = tempfile::tempdir().unwrap();
         set_store(&project.node.api(), &lost).await;
@@ -193,6 +191,23 @@ fn doubtful_update_becomes_a_notification() {
             project.reports("image_update", reason).await;
             assert_eq!(project.digests(), "aa");
         }
+    });
+}
+
+#[test]
+fn application_is_not_updated_while_nothing_backs_up_its_database() {
+    run_test(async || {
+        let services = "  web: {APP, DEPLOY}\n  db: {image: registry.test/db:v1, volumes: ['data:/db']}";
+        let project = Project::deployed(services).await;
+        project.release('b').await;
+        project.reports("image_update", "notes/data has no backup schedule").await;
+
+        let file = fs::read_to_string(project.root.path("compose.yaml")).unwrap();
+        project.root.write("compose.yaml", &file.replace("'data:/db'", "'data:/db', '/usr/share:/more'"));
+        project.root.expect("up --pull missing --allow-mount db=/usr/share", Exit::Ok).await;
+        project.release('b').await;
+        project.reports("image_update", "nothing backs up the bind mount /usr/share").await;
+        assert_eq!(project.digests(), "a");
     });
 }
 

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use mill_fsm::Cluster;
+use mill_fsm::{Cluster, Project};
 use mill_model::names::VolumeName;
 use mill_model::pushed_image::CLUSTER_REGISTRY;
 use mill_model::schedule::NEVER;
@@ -37,25 +37,21 @@ pub fn due_before(cluster: &Cluster, target: &ProjectSpec) -> Vec<VolumeName> {
     names.into_iter().filter(is_scheduled).collect()
 }
 
-/// Lists the volumes that are backed up before an automatic update of some services: all of the project that have a schedule, because
-/// an application may convert its database too.
+/// Lists the volumes that are backed up before an automatic update: all of the project that have a schedule, because an application
+/// may convert its database too.
 ///
 /// # Errors
-/// Returns a volume of these services that has no schedule, and that its config neither excludes nor calls disposable.
-pub fn due_before_update<'a>(
-    cluster: &Cluster,
-    project: &ProjectName,
-    services: impl Iterator<Item = &'a ServiceSpec>,
-) -> Result<Vec<VolumeId>, VolumeId> {
+/// Returns a volume without a schedule that a service writes, and that its config neither excludes nor calls disposable.
+pub fn due_before_update(cluster: &Cluster, project: &Project) -> Result<Vec<VolumeId>, VolumeId> {
     let expected =
-        cluster.volumes.iter().filter(|(id, it)| id.project == *project && !is_excluded(cluster, id, it));
+        cluster.volumes.iter().filter(|(id, it)| id.project == project.name && !is_excluded(cluster, id, it));
     let (scheduled, unscheduled): (Vec<VolumeId>, Vec<VolumeId>) = expected
         .map(|(id, _)| id.clone())
         .partition(|id| cluster.writable_store().is_some() && schedule_of(cluster, id).is_some());
 
-    for spec in services {
-        for (name, is_disposable) in written_volumes(cluster, project, spec) {
-            let id = VolumeId::new(project, &name);
+    for service in project.services.values() {
+        for (name, is_disposable) in written_volumes(cluster, &project.name, &service.spec) {
+            let id = VolumeId::new(&project.name, &name);
             if !is_disposable && unscheduled.contains(&id) {
                 return Err(id);
             }
