@@ -30,12 +30,8 @@ const REGISTRY_PAUSE_MAX: Duration = Duration::from_hours(24);
 
 pub(super) struct ImageUpdates {
     context: JobContext,
-    paused_registries: BTreeMap<String, RegistryPause>,
-}
-
-struct RegistryPause {
-    until: Instant,
-    cause: Failure,
+    /// The end of each pause. Its cause isn't kept, because that names an image which may be another project's.
+    paused_registries: BTreeMap<String, Instant>,
 }
 
 /// The digests of one run, so that projects with the same tag share a request.
@@ -60,7 +56,7 @@ impl Job for ImageUpdates {
     }
 
     async fn run(&mut self, cluster: Arc<Cluster>) -> JobResult {
-        self.paused_registries.retain(|_, pause| pause.until > Instant::now());
+        self.paused_registries.retain(|_, until| *until > Instant::now());
         let now = self.now();
         let mut checks = vec![];
         // Registries may be slow, and the other effects need a recent state.
@@ -137,8 +133,9 @@ impl ImageUpdates {
         image: &ImageRef,
         request: impl Future<Output = Result<T, PullError>>,
     ) -> Result<T, Failure> {
-        if let Some(pause) = self.paused_registries.get(&image.registry) {
-            return Err(pause.cause.clone());
+        if self.paused_registries.contains_key(&image.registry) {
+            let detail = format!("{} was down or limited requests at an earlier check", image.registry);
+            return Err(Failure::PullFailed { detail });
         }
         let (cause, pause) = match timeout(self.context.node.timings.resolve_deadline, request).await {
             Ok(Ok(answer)) => return Ok(answer),
@@ -152,7 +149,7 @@ impl ImageUpdates {
             }
         };
         let until = Instant::now() + pause.clamp(REGISTRY_PAUSE_MIN, REGISTRY_PAUSE_MAX);
-        self.paused_registries.insert(image.registry.clone(), RegistryPause { until, cause: cause.clone() });
+        self.paused_registries.insert(image.registry.clone(), until);
         Err(cause)
     }
 

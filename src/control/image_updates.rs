@@ -159,8 +159,7 @@ impl<'a> WatchedTag<'a> {
         }
         self.check_deployable(cluster, &newer.to)?;
 
-        let volumes = due_before_update(cluster, self.project)
-            .map_err(UpdateRefusal::NoBackupSchedule)?;
+        let volumes = due_before_update(cluster, self.project).map_err(UpdateRefusal::NoBackupSchedule)?;
         match newer.stage {
             UpdateStage::BackingUp { since } if self.project.changed_at <= since => {
                 Ok(backups_since(cluster, &volumes, since)?.map(UpdateEffect::Deploy))

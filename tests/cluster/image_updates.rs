@@ -232,3 +232,19 @@ fn rate_limited_registry_is_left_alone_for_a_while() {
         assert_eq!(project.digests(), "b");
     });
 }
+
+#[test]
+fn failed_check_names_no_other_image() {
+    run_test(async || {
+        let project =
+            Project::deployed("  app: {APP, DEPLOY}\n  db: {image: registry.test/db:v1, DEPLOY}").await;
+        let url = "https://registry.test/v2/app/manifests/v1".to_owned();
+        project.node.fakes.images.fail_next(PullError::Registry { url, status: 503 });
+        project.release('b').await;
+
+        let cluster = project.node.cluster();
+        let checks = cluster.projects.values().flat_map(|it| it.image_checks.values());
+        let names_app: Vec<bool> = checks.map(|it| it.failure.as_ref().unwrap().contains("/app")).collect();
+        assert_eq!(names_app, [true, false]);
+    });
+}
