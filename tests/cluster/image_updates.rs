@@ -7,10 +7,11 @@ use mill_cli::Exit;
 use mill_drivers::clock::Clock as _;
 use mill_drivers::containers::Script;
 use mill_drivers::images::{ImageConfig, PullError};
+use mill_fsm::image_update::UpdateStage;
 use mill_model::{Digest, ImageRef};
 
 use super::backups::set_store;
-use super::client::{Client, only_node, run_test};
+use super::client::{Client, compose_nodes, only_node, run_test};
 use super::machine::TestNode;
 use super::standbys::problem;
 use super::{ms, pass, secs, until};
@@ -26,8 +27,12 @@ impl Project {
     /// `APP` stands for the image that gets updates, and `DEPLOY` for the setting.
     async fn deployed(services: &str) -> Self {
         let node = only_node().await;
-        let root = Client::on_node(&node);
         jump_to_next_check(&node);
+        Self::deployed_on(node, services).await
+    }
+
+    async fn deployed_on(node: TestNode, services: &str) -> Self {
+        let root = Client::on_node(&node);
         node.fakes.images.set_tag(&tag(), digest('a'));
         let services = services.replace("APP", &format!("image: {}", tag())).replace("DEPLOY", DEPLOY);
         root.write("compose.yaml", &format!("services:\n{services}\nvolumes: {{data: {{}}}}"));
@@ -175,6 +180,47 @@ fn compose_up_during_an_update_keeps_the_new_image() {
 
         project.root.expect("compose up -d", Exit::Ok).await;
         assert_eq!(project.digests(), "b");
+    });
+}
+
+#[test]
+fn new_leader_continues_an_update() {
+    run_test(async || {
+        let mut others = compose_nodes(3).await;
+        for node in &others {
+            jump_to_next_check(node);
+            node.fakes.images.set_tag(&tag(), digest('a'));
+        }
+        let services = "  web: {APP, DEPLOY, volumes: ['data:/data'],
+    deploy: {placement: {constraints: [node.hostname == node-3]}}}";
+        let project = Project::deployed_on(others.remove(2), services).await;
+        let store = tempfile::tempdir().unwrap();
+        set_store(&project.node.api(), &store).await;
+        project.root.expect("backup schedule nightly", Exit::Ok).await;
+
+        for node in others.iter().chain([&project.node]) {
+            node.fakes.images.set_tag(&tag(), digest('b'));
+            jump_to_next_check(node);
+        }
+        until("the backup has begun", async || {
+            let cluster = project.node.cluster();
+            let check = cluster.projects.values().find_map(|it| it.image_checks.get(&tag()));
+            match check.and_then(|check| check.newer.as_ref()).map(|newer| &newer.stage) {
+                Some(UpdateStage::BackingUp { .. }) => Ok(()),
+                other => Err(format!("{other:?}")),
+            }
+        })
+        .await;
+        others.iter_mut().find(|node| node.role().is_leading).unwrap().lose_power().await;
+
+        until("the new image runs", async || {
+            let is_done = project.digests() == "b" && project.node.cluster().active_deploys().is_empty();
+            if is_done { Ok(()) } else { Err(project.digests()) }
+        })
+        .await;
+        let history = project.root.expect("history", Exit::Ok).await;
+        assert_eq!(history.matches("auto-update").count(), 1, "{history}");
+        assert!(history.contains("data="), "{history}");
     });
 }
 
