@@ -38,7 +38,9 @@ impl Converter<'_> {
                 ("node", _) => workload.add(Line::new("place", node.span).field("node", text(node.text()))),
                 (_, Some(field)) => {
                     let mut writer = FieldWriter { converter: self, workload };
-                    for line in writer.lines(field, node) {
+                    let lines = writer.lines(field, node);
+                    self.check_single_value(field, &lines);
+                    for line in lines {
                         put(workload, line, field);
                     }
                 }
@@ -75,6 +77,18 @@ impl Converter<'_> {
         let of_volume = SERVICE.iter().filter(|field| field.name == "volume").flat_map(|field| field.fields);
         let mut writer = FieldWriter { converter: self, workload };
         of_volume.filter(|field| field.name == name).flat_map(|field| writer.lines(field, node)).collect()
+    }
+
+    /// Refuses `{notify: {}, deploy: {}}`. The config's reader would see only one of the two, because [`put`] merges them.
+    fn check_single_value(&mut self, field: &Field, lines: &[Line]) {
+        if !field.repeats
+            && let Some(second) = lines.iter().filter(|line| !line.values.is_empty()).nth(1)
+        {
+            let message = format!("`{}` takes only one value", field.name);
+            self.error(
+                RawDiagnostic::new(Code::WrongType, second.origin, message).hint("remove one of them"),
+            );
+        }
     }
 }
 

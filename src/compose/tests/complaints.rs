@@ -87,6 +87,22 @@ fn harmless_keys_and_values_cause_no_complaint() {
 }
 
 #[test]
+fn auto_update_that_is_ambiguous_or_impossible_is_refused() {
+    let pinned = format!("image: 'app:v1@sha256:{}'", "a".repeat(64));
+    for (source, setting, error) in [
+        ("image: app", "{notify: {}, deploy: {}}", "takes only one value"),
+        (pinned.as_str(), "deploy", "can't be updated automatically"),
+        ("build: .", "notify", "can't be updated automatically"),
+    ] {
+        let file = format!("services:\n  app: {{{source}, x-mill: {{auto-update: {setting}}}}}");
+        let project =
+            Project::web("").file("compose.override.yaml", &file).file("Dockerfile", "FROM scratch");
+        let errors = project.findings().diagnostics.to_string();
+        assert!(errors.contains(error), "{file}: {errors}");
+    }
+}
+
+#[test]
 fn errors_are_bounded_and_counted() {
     let keys: String = (0..500).map(|number| format!("key{number}: 1\n")).collect();
     let complaints = Project::web(&keys).findings().diagnostics;
