@@ -78,8 +78,7 @@ impl Deployment {
             let Some((_, container, _)) = self.spec.workloads().find(|(own, ..)| **own == name) else {
                 continue;
             };
-            let has_same_tag =
-                |known: &&ImageRef| ImageRef { digest: None, ..(*known).clone() } == container.image;
+            let has_same_tag = |known: &&ImageRef| known.unpinned() == container.image;
             let known = project.model.deployed().images.get(&name).filter(has_same_tag);
             // An image that is built or pushed to the cluster has no registry to pull it from.
             if let Some(known) = known.filter(|known| known.registry != CLUSTER_REGISTRY) {

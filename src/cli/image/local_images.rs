@@ -219,7 +219,7 @@ async fn choose(
     let ServiceSummary { key, name, image: written, pull_policy, .. } = candidate.service;
     let is_never_pulled = deployment.pull.policy(pull_policy) == PullPolicy::Never;
     let last = deployment.compose.as_ref().and_then(|project| project.model.deployed().images.get(name));
-    let pulled = last.filter(|last| ImageRef { digest: None, ..(*last).clone() } == *candidate.image);
+    let pulled = last.filter(|last| last.unpinned() == *candidate.image);
     let was_uploaded = deployment.adopted_images().iter().any(|(own, _)| own == name);
 
     let Some((builder, stored)) = &candidate.stored else {

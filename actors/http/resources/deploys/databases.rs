@@ -120,6 +120,5 @@ fn is_database(container: &ContainerSpec, project: &ProjectSpec) -> bool {
 
 /// Returns true if one tag has meant both images. A digest in the file is the user's own change, but looks the same here.
 fn has_moved(old: &ImageRef, new: &ImageRef) -> bool {
-    old.digest != new.digest
-        && ImageRef { digest: None, ..old.clone() } == ImageRef { digest: None, ..new.clone() }
+    old.digest != new.digest && old.unpinned() == new.unpinned()
 }

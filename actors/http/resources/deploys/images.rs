@@ -136,7 +136,7 @@ fn last_run(cluster: &Cluster, tag: &ImageRef) -> Option<ImageRef> {
     let deploys = cluster.projects.values().flat_map(|project| &project.history);
     let deployed = deploys
         .flat_map(|past| past.target.containers().map(move |container| (past.started_at, &container.image)));
-    let same = |(_, image): &(_, &ImageRef)| ImageRef { digest: None, ..(*image).clone() } == *tag;
+    let same = |(_, image): &(_, &ImageRef)| image.unpinned() == *tag;
     tasks.chain(deployed).filter(same).max_by_key(|(at, _)| *at).map(|(_, image)| image.clone())
 }
 
@@ -210,7 +210,7 @@ fn running(
     let project = cluster.projects.get(project)?;
     let service = project.services.get(name).map(|service| &service.spec.container.image);
     let runs = service.or_else(|| project.tasks.get(name).map(|task| &task.spec.container.image))?;
-    let same_tag = ImageRef { digest: None, ..runs.clone() } == *image;
+    let same_tag = runs.unpinned() == *image;
     runs.digest.clone().filter(|_| same_tag)
 }
 
