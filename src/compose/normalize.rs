@@ -7,7 +7,9 @@ use std::path::Path;
 
 use mill_config::Code;
 use mill_config::authoring::{RawDiagnostic, did_you_mean, listed, quote};
+use mill_config::reference::SERVICE;
 
+use crate::environment::SETTINGS;
 use crate::keys::{self, Shape, Short};
 use crate::report::Report;
 use crate::tree::{Map, Node, Scalar, Tag, Value};
@@ -311,6 +313,8 @@ fn last_key(path: &str) -> &str {
 }
 
 fn unknown_key(name: &str, value: &Node, path: &str) -> RawDiagnostic {
+    const MILL_SETTING: &str = "it is a setting of Mill: put it under `x-mill:`";
+
     let owner = match path {
         "" => "a Compose file".to_owned(),
         "services" => "a service".to_owned(),
@@ -325,6 +329,8 @@ fn unknown_key(name: &str, value: &Node, path: &str) -> RawDiagnostic {
     let hint = match path {
         "" if value.get("image").or(value.get("build")).is_some() => "define services under `services:`",
         _ if is_of("services") => "it is a key of a service: check its indentation",
+        "" if SETTINGS.contains(&name) => MILL_SETTING,
+        "services" if SERVICE.iter().any(|field| field.name == name) => MILL_SETTING,
         _ => "remove it, or begin its name with `x-`",
     };
     RawDiagnostic::new(Code::UnknownField, value.key, format!("{owner} has no key {}", quote(name)))

@@ -103,6 +103,15 @@ fn auto_update_that_is_ambiguous_or_impossible_is_refused() {
 }
 
 #[test]
+fn misplaced_setting_is_sent_to_x_mill() {
+    let at_the_top = Project::web("").file("compose.override.yaml", "availability: high");
+    for project in [at_the_top, Project::web("auto-update: notify")] {
+        let hint = project.findings().diagnostics.list.remove(0).hint.unwrap();
+        assert!(hint.contains("under `x-mill:`"), "{hint}");
+    }
+}
+
+#[test]
 fn errors_are_bounded_and_counted() {
     let keys: String = (0..500).map(|number| format!("key{number}: 1\n")).collect();
     let complaints = Project::web(&keys).findings().diagnostics;
