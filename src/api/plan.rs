@@ -224,7 +224,7 @@ pub enum WarningCode {
     VolumeSize,
     /// A mirror would send a volume's data over a network without a mesh.
     UnencryptedMirror,
-    /// A volume gets its mirror only after the deploy.
+    /// A volume's mirror isn't in sync, and the deploy doesn't wait for it.
     MirrorPending,
     /// Another project has a volume of the same `name`. Docker would share it.
     VolumeNotShared,

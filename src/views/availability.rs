@@ -65,19 +65,25 @@ pub fn broken_by(view: &View<'_>, target: &ProjectSpec, steps: &[Step]) -> Vec<(
     verdicts.flat_map(|it| it.causes.into_iter().map(move |cause| (it.project.clone(), cause))).collect()
 }
 
-/// One warning for each project that doesn't meet its requirement. A deploy passes through such states.
+/// One warning for each project that doesn't meet its requirement.
 pub(crate) fn warnings(view: &View<'_>) -> Vec<Warning> {
     if !is_required(view.cluster) {
         return vec![];
     }
     let layout = Layout::new(view.cluster, &view.down);
     let mut losses = required_losses(&layout, &view.voters);
-    losses.retain(|loss| loss.node.is_some() && view.cluster.active_deploy(&loss.workload.project).is_none());
+    losses.retain(|loss| loss.node.is_some() && !may_end_with_deploy(view.cluster, loss));
     let warning = |verdict: Verdict| {
         let detail = format!(": {}: {}", verdict.summary(), verdict.causes.first()?.reason);
         Some(Warning::new(Alarm::Availability, &verdict.project, detail).in_project(&verdict.project))
     };
     judge(view.cluster, &layout, &losses).into_iter().filter_map(warning).collect()
+}
+
+/// A deploy passes through states with too few replicas or too little room. Its end brings no mirror or quorum back.
+fn may_end_with_deploy(cluster: &Cluster, loss: &Loss) -> bool {
+    cluster.active_deploy(&loss.workload.project).is_some()
+        && !matches!(loss.obstacle, Obstacle::Mirror(_) | Obstacle::NoDrbd | Obstacle::NoQuorum)
 }
 
 fn is_required(cluster: &Cluster) -> bool {

@@ -29,6 +29,22 @@ async fn host_of(nodes: &[TestNode], service: &str) -> usize {
     .await
 }
 
+/// Their mirrors are planned, but never get in sync.
+async fn nodes_with_drbd() -> Vec<TestNode> {
+    let mut nodes = compose_nodes(3).await;
+    for node in &mut nodes {
+        node.has_drbd = true;
+        node.stop().await;
+        node.start().await;
+    }
+    until("all nodes offer mirrors", async || {
+        let cluster = nodes[0].cluster();
+        cluster.nodes.keys().all(|node| cluster.can_mirror(*node)).then_some(()).ok_or_else(String::new)
+    })
+    .await;
+    nodes
+}
+
 async fn shows(client: &Client, text: &str) {
     until("the verdict says so", async || {
         pass(secs(1)).await;
@@ -145,17 +161,7 @@ volumes:
 #[test]
 fn volumes_without_a_size_get_one_with_a_single_restart() {
     run_test(async || {
-        let mut nodes = compose_nodes(3).await;
-        for node in &mut nodes {
-            node.has_drbd = true;
-            node.stop().await;
-            node.start().await;
-        }
-        until("all nodes offer mirrors", async || {
-            let cluster = nodes[0].cluster();
-            cluster.nodes.keys().all(|node| cluster.can_mirror(*node)).then_some(()).ok_or_else(String::new)
-        })
-        .await;
+        let nodes = nodes_with_drbd().await;
         let root = Client::on_node(&nodes[0]);
         let services = "services: {db: {image: registry.test/db:v1, volumes: ['data:/data', 'wal:/wal']}}
 volumes: {data: {}, wal: {}}";
@@ -189,5 +195,32 @@ volumes: {data: {}, wal: {}}";
         })
         .await;
         shows(&root, "the mirror that has the volume data isn't in sync").await;
+    });
+}
+
+#[test]
+fn plan_and_open_deploy_do_not_hide_a_mirror_that_is_behind() {
+    run_test(async || {
+        let nodes = nodes_with_drbd().await;
+        let root = Client::on_node(&nodes[0]);
+        let file = format!(
+            "{HIGH}services:
+  db: {{image: registry.test/db:v1, volumes: ['data:/data']}}
+  web: {{image: registry.test/web:v1, x-mill: {{replicas: 2, update: {{canary: 1}}}}}}
+volumes: {{data: {{x-mill: {{size: 1G}}}}}}"
+        );
+        root.write("compose.yaml", &file);
+        root.expect("up --yes", Exit::Ok).await;
+        shows(&root, "isn't in sync").await;
+        assert_eq!(nodes[0].cluster().mirrors.len(), 1);
+
+        root.write("compose.yaml", &file.replace("web:v1", "web:v2"));
+        let plan = root.expect("plan", Exit::Ok).await;
+        assert!(plan.contains("can't fail over until"), "{plan}");
+
+        root.expect("deploy -f compose.yaml --detach", Exit::Ok).await;
+        let status = root.run("status").await.text;
+        assert!(status.contains("high availability is lost"), "{status}");
+        assert_eq!(nodes[0].cluster().active_deploys().len(), 1);
     });
 }

@@ -7,6 +7,7 @@ use mill_control::leader::availability::volumes_to_mirror;
 use mill_fsm::Cluster;
 use mill_model::limits::{MIRROR_PORTS, MIRROR_SIZE_MIN};
 use mill_model::mirror::automatic_size;
+use mill_model::names::VolumeName;
 use mill_model::{Bytes, ProjectSpec, VolumeId};
 use mill_views::plan::Notes;
 
@@ -23,8 +24,18 @@ pub(super) async fn check(
     notes: &mut Notes,
 ) -> Result<(), ApiError> {
     let cluster = server.cluster();
+    let mirrored = volumes_to_mirror(target);
+    let is_in_sync = |id: &VolumeId| cluster.mirror_of(id).is_some_and(|it| it.has(id) && it.is_in_sync());
+    let is_pending = |name: &VolumeName| mirrored.iter().any(|id| id.name == *name && !is_in_sync(id));
+    let mut users = target.volume_users();
+    if let Some(user) =
+        users.find(|it| it.container.persistent_volumes().any(|mount| is_pending(&mount.name)))
+    {
+        notes.entry(user.name.clone()).or_default().push(pending(target));
+    }
+
     let mut new: Vec<VolumeId> = vec![];
-    for id in volumes_to_mirror(target) {
+    for id in mirrored {
         if cluster.mirror_of(&id).is_none() && !new.contains(&id) {
             new.push(id);
         }
@@ -43,9 +54,6 @@ pub(super) async fn check(
         let Some((user, mount)) = mounts.find(|(_, mount)| mount.name == id.name) else { continue };
         if cluster.nodes.values().any(|node| node.mesh.is_none()) {
             notes.entry(user.clone()).or_default().push(unencrypted(id));
-        }
-        if new.first() == Some(id) {
-            notes.entry(user.clone()).or_default().push(pending(target));
         }
         let volume = known.get(id).filter(|volume| !volume.deleted);
         let size = match volume {
@@ -67,7 +75,7 @@ fn pending(target: &ProjectSpec) -> Warning {
     Warning::new(
         WarningCode::MirrorPending,
         format!(
-            "the volumes of {} are copied to their mirror after the deploy, and can't fail over until then",
+            "the volumes of {} can't fail over until they are copied to their mirror, and a deploy doesn't wait for that",
             target.name
         ),
         "wait until `mill volume list` says `in sync`",
