@@ -1,5 +1,7 @@
 //! Tests that previews, and the tokens for them, take nothing from production.
 
+use std::fs;
+
 use mill_api::tokens::CreateToken;
 use mill_cli::Exit;
 use mill_model::limits::{BUDGETED_MEMORY, BUDGETED_VOLUME};
@@ -7,6 +9,7 @@ use mill_model::{RoleName, SecretBox};
 
 use super::client::{Client, only_node, run_test};
 use super::machine::TestNode;
+use super::until;
 
 const PREVIEW: &str = "up --env pr-1 --like staging";
 
@@ -184,5 +187,37 @@ fn replaced_data_counts_beyond_one_copy() {
         ci.expect("volume revert notes/data --yes", Exit::Ok).await;
         ci.expect("volume replaced notes/data --delete --yes", Exit::Ok).await;
         ci.expect(&import, Exit::Ok).await;
+    });
+}
+
+#[test]
+fn deleted_data_beyond_the_budget_stops_new_volumes() {
+    run_test(async || {
+        let node = only_node().await;
+        let request =
+            serde_json::json!({"role": "deployer", "projects": ["notes"], "grant": {"storage": 64 << 20}});
+        let ci = Client::remote(&node, &serde_json::from_value(request).unwrap()).await;
+        ci.write(
+            "compose.yaml",
+            "services: {db: {image: registry.test/db:v1, volumes: ['data:/data'], x-mill: {disk: 32M}}}
+volumes: {data: {x-mill: {size: 32M}}}",
+        );
+
+        for _ in 0..3 {
+            ci.expect("up --yes", Exit::Ok).await;
+            let database = node.fakes.containers.started().pop().unwrap();
+            fs::write(database.mounts[0].source.join("rows"), vec![1; 24 << 20]).unwrap();
+            ci.expect("down --volumes --yes", Exit::Ok).await;
+        }
+        until("the node lists the last deletion", async || {
+            let plan = ci.run("plan").await.text;
+            if plan.contains("can't create a volume now") { Ok(()) } else { Err(plan) }
+        })
+        .await;
+        for command in ["up --yes", "compose run db true"] {
+            refuses(&ci, command, "can't create a volume now").await;
+        }
+        ci.expect("volume replaced notes/data --delete --yes", Exit::Ok).await;
+        ci.expect("up --yes", Exit::Ok).await;
     });
 }

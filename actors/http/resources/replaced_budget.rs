@@ -2,40 +2,100 @@
 //!
 //! # Why
 //! - **One copy of each existing volume is free**, so that a token can always replace its data and undo that.
+//! - **A deploy may keep a whole budget of deleted data**, so that `down -v` and `up` always work once.
 //! - **The nodes are asked.** The state doesn't know which copies were deleted early.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use mill_api::{ApiError, Code};
+use mill_fsm::Cluster;
 use mill_fsm::transfer::Transfer;
 use mill_model::limits::BUDGETED_VOLUME;
-use mill_model::{Bytes, VolumeId};
+use mill_model::text::space;
+use mill_model::{Bytes, ContainerSpec, ProjectSpec, ServiceSpec, VolumeId, WorkloadName};
 
 use super::replaced_data;
+use crate::caller::Caller;
 use crate::router::{Answer, Call};
+use crate::server::Server;
 
 /// Refuses an import or a restore after which the token's projects would keep too much.
-pub(super) async fn check(Call { server, caller, .. }: &Call, transfer: &Transfer) -> Answer<()> {
+pub(super) async fn check_transfer(Call { server, caller, .. }: &Call, transfer: &Transfer) -> Answer<()> {
     let Some(token) = caller.token else { return Ok(()) };
-    let stored = replaced_data::all(server, caller).await?;
+    let mut copies = kept_copies(server, caller).await?;
     let cluster = server.cluster();
 
-    let kept = stored.into_iter().filter_map(|data| Some((data.volume?, data.reclaimable.or(data.size))));
     let coming = transfer.volume_ids().filter_map(|id| {
         let size = cluster.volumes.get(&id).filter(|volume| !volume.is_deleted)?.size;
         Some((id, size))
     });
-    let copies = kept.chain(coming).filter(|(id, _)| caller.role.deploys(&id.project));
+    copies.extend(coming);
 
-    let exists = |id: &VolumeId| transfer.has(id) || cluster.volumes.get(id).is_some_and(|it| !it.is_deleted);
-    let Some((id, extra)) = beyond_one_copy(copies, exists) else { return Ok(()) };
+    let is_used = |id: &VolumeId| transfer.has(id) || exists(&cluster, id);
+    let Some((id, extra)) = beyond_one_copy(copies.into_iter(), is_used) else { return Ok(()) };
     cluster.check_storage(token, extra).map_err(|error| {
         ApiError::new(Code::Conflict, error.to_string())
             .because("replaced and deleted data is kept for a day, and counts beyond one copy of each existing volume")
-            .hint(format!(
-                "`mill volume replaced` lists it, and `mill volume replaced {id} --delete` frees some"
-            ))
+            .hint(remedy(&id))
     })
+}
+
+/// Refuses a deploy or a run that creates a volume, while the token's deleted data alone exceeds its budget. `renewed` are the
+/// services that get new anonymous volumes.
+pub(super) async fn check_new_volumes(
+    server: &Server,
+    caller: &Caller,
+    target: &ProjectSpec,
+    renewed: &BTreeSet<WorkloadName>,
+) -> Answer<()> {
+    let Some(Bytes(budget)) = caller.grant.storage else { return Ok(()) };
+    let cluster = server.cluster();
+    if !creates_volume(&cluster, target, renewed) {
+        return Ok(());
+    }
+
+    let copies = Box::pin(kept_copies(server, caller)).await?;
+    let counted = beyond_one_copy(copies.into_iter(), |id| exists(&cluster, id));
+    let Some((id, kept)) = counted.filter(|(_, kept)| *kept > budget) else { return Ok(()) };
+    let reason = format!(
+        "its projects have {} of replaced and deleted data, which is kept for a day, and its budget is {}",
+        space(kept),
+        space(budget)
+    );
+    Err(ApiError::new(Code::Conflict, "this token can't create a volume now")
+        .because(reason)
+        .hint(remedy(&id)))
+}
+
+fn creates_volume(cluster: &Cluster, target: &ProjectSpec, renewed: &BTreeSet<WorkloadName>) -> bool {
+    let deployed = cluster.projects.get(&target.name);
+    let gets_anonymous_volumes = |service: &ServiceSpec| {
+        let wanted = service.container.options.anonymous_volumes.len();
+        let has_them = deployed.and_then(|project| project.services.get(&service.name)).is_some_and(|it| {
+            it.spec.replicas >= service.replicas
+                && it.spec.container.options.anonymous_volumes.len() >= wanted
+        });
+        wanted > 0 && (!has_them || renewed.contains(&service.name))
+    };
+
+    let mut named = target.containers().flat_map(ContainerSpec::persistent_volumes);
+    named.any(|mount| !exists(cluster, &VolumeId::new(&target.name, &mount.name)))
+        || target.services.iter().any(gets_anonymous_volumes)
+}
+
+/// Lists the copies that the caller can delete, with the space that each takes.
+async fn kept_copies(server: &Server, caller: &Caller) -> Answer<Vec<(VolumeId, Option<Bytes>)>> {
+    let visible = replaced_data::visible(server, caller).await?;
+    let copies = visible.into_iter().filter_map(|data| Some((data.volume?, data.reclaimable.or(data.size))));
+    Ok(copies.filter(|(id, _)| caller.role.deploys(&id.project)).collect())
+}
+
+fn exists(cluster: &Cluster, id: &VolumeId) -> bool {
+    cluster.volumes.get(id).is_some_and(|volume| !volume.is_deleted)
+}
+
+fn remedy(id: &VolumeId) -> String {
+    format!("`mill volume replaced` lists it, and `mill volume replaced {id} --delete` frees some")
 }
 
 /// Adds up the copies, without the largest of each volume that exists. Returns one of the volumes whose copies count.

@@ -54,8 +54,13 @@ pub(crate) async fn all(server: &Server, caller: &Caller) -> Answer<Vec<Replaced
 }
 
 async fn list_all(Call { server, caller, .. }: Call) -> Answer<Vec<ReplacedData>> {
-    let mut all = all(&server, &caller).await?;
-    all.retain(|data| is_visible(&server, &caller, data));
+    visible(&server, &caller).await
+}
+
+/// Lists the data that the caller may see.
+pub(super) async fn visible(server: &Server, caller: &Caller) -> Answer<Vec<ReplacedData>> {
+    let mut all = all(server, caller).await?;
+    all.retain(|data| is_visible(server, caller, data));
     Ok(all)
 }
 

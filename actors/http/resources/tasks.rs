@@ -1,5 +1,6 @@
 //! Tasks are spawned, killed, listed.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use mill_api::names::{NameIndex, Target};
@@ -16,11 +17,11 @@ use mill_model::{
     WorkloadName,
 };
 
-use super::data_origins;
 use super::deploys::images::{UnresolvedImage, check_registries, pin_task};
 use super::deploys::submit::{facts, prepare_run};
 use super::deploys::{grants, partial_recovery, privileges, pushed_images};
 use super::secrets::shelf;
+use super::{data_origins, replaced_budget};
 use crate::caller::Caller;
 use crate::lookup;
 use crate::lookup::{no_such_task, no_such_workload};
@@ -95,6 +96,7 @@ pub(super) async fn submit(
     spec.timeout = spec.timeout.min(caller.grant.max_lifetime.unwrap_or(spec.timeout));
     let mut alone = ProjectSpec { name: project.clone(), services: vec![], tasks: vec![spec] };
     grants::apply(&cluster, &caller.grant, &mut alone, cluster.is_preview(&project))?;
+    replaced_budget::check_new_volumes(server, caller, &alone, &BTreeSet::new()).await?;
     let spec = alone.tasks.remove(0);
 
     let id = draw(server, &cluster, &spec.name)?;

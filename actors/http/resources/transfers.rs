@@ -153,7 +153,7 @@ async fn begin(call: Call, id: VolumeId, request: TransferRequest) -> Answer<Tra
     }
     data_origins::check_copy(&cluster, &transfer)?;
     if is_budgeted {
-        replaced_budget::check(&call, &transfer).await?;
+        replaced_budget::check_transfer(&call, &transfer).await?;
     }
     let doing = caller
         .doing(&format!("{:?} on {}", request.kind, server.view(&cluster).node_name(to)).to_lowercase());

@@ -22,7 +22,7 @@ use super::{anonymous_volumes, clean_task, origin, partial_recovery, preview_hos
 use crate::caller::Caller;
 use crate::lookup;
 use crate::refusal::{not_proposed, rejected_write};
-use crate::resources::{adoption, data_origins, routes};
+use crate::resources::{adoption, data_origins, replaced_budget, routes};
 use crate::server::Server;
 
 /// A deploy to be begun.
@@ -122,14 +122,15 @@ impl DeployIntent {
         })
     }
 
-    /// Refuses to start a project that belongs to Docker.
-    pub(super) async fn check_owner(&self, server: &Server, caller: &Caller) -> Result<(), ApiError> {
+    /// Runs the checks that ask nodes: whether the project belongs to Docker, and how much deleted data the token keeps.
+    pub(super) async fn check_with_nodes(&self, server: &Server, caller: &Caller) -> Result<(), ApiError> {
         let is_removal = matches!(self.kind, DeployKind::Undeploy | DeployKind::Remove);
         if is_removal || self.is_adoption && caller.role == Role::Admin {
             return Ok(());
         }
         caller.may_deploy(&self.target.name)?;
-        adoption::check_owner(server, &self.target.name).await
+        adoption::check_owner(server, &self.target.name).await?;
+        replaced_budget::check_new_volumes(server, caller, &self.target, &self.renewed).await
     }
 
     fn backups(&self, cluster: &Cluster) -> BTreeMap<VolumeName, String> {
@@ -175,7 +176,7 @@ pub(super) fn check(server: &Server, caller: &Caller, wanted: &DeployIntent) -> 
 
 /// Begins a deploy, unless there would be nothing to do.
 pub(crate) async fn begin(server: &Server, caller: Caller, wanted: DeployIntent) -> Result<Deploy, ApiError> {
-    wanted.check_owner(server, &caller).await?;
+    wanted.check_with_nodes(server, &caller).await?;
     if wanted.preconditions.keeps_data {
         caller.may_deploy(&wanted.target.name)?;
         refuse_risks(

@@ -40,7 +40,7 @@ async fn plan(Call { server, caller, .. }: Call, mut request: DeployRequest) -> 
         prepare(&server, &caller, &request, Purpose::Plan).await?;
     request.keep.extend(kept);
     let wanted = DeployIntent { replaceable_paths, ..intent(&server, &caller, request, target, secrets) };
-    wanted.check_owner(&server, &caller).await?;
+    wanted.check_with_nodes(&server, &caller).await?;
     apply::check(&server, &caller, &wanted)?;
     let cluster = server.cluster();
     let steps = cluster.preview(&wanted.target, wanted.kind, &wanted.kept);
