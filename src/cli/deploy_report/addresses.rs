@@ -155,17 +155,17 @@ fn print_json(
 
 /// `bound` is a port that the program listens on. `node` gives the address of a node that has opened a port.
 fn of(service: &ServiceSpec, node: impl Fn(u16) -> IpAddr, bound: Option<&str>) -> Vec<String> {
-    let outside = external_addresses(service, node);
+    let mut ways = external_addresses(service, node);
     let port =
         service.container.ports.first().map(|port| port.number.to_string()).or(bound.map(str::to_owned));
-    match outside.is_empty() {
-        true => vec![format!(
-            "{}{}, from other services",
-            service.name,
-            port.map(|port| format!(":{port}")).unwrap_or_default()
-        )],
-        false => outside,
+    if ways.is_empty() {
+        let port = port.map(|port| format!(":{port}")).unwrap_or_default();
+        ways.push(format!("{}{port}, from other services", service.name));
     }
+    if service.container.options.network.is_host() {
+        ways.push("its ports are open on its node's addresses, because it has the host network".to_owned());
+    }
+    ways
 }
 
 #[cfg(test)]
@@ -189,6 +189,11 @@ mod tests {
             ),
             ("port 9000", "web:9000, from other services"),
             ("", "web:6379, from other services"),
+            (
+                "network \"host\"",
+                "web:6379, from other services \
+                 its ports are open on its node's addresses, because it has the host network",
+            ),
         ] {
             let text = format!("service \"web\" {{ image \"a\"; {fields} }}");
             let spec = mill_config::parse(&Source { file: "", text: &text, default_project: Some("shop") })
