@@ -65,7 +65,7 @@ pub enum UpdateRefusal {
     #[error("the project is moving between Docker and Mill")]
     Adoption,
     #[error(
-        "the volume {0} has no backup schedule. Run `mill backup store set`, or give it the schedule `never`"
+        "the volume {0} has no backup schedule. Run `mill backup store set` and `mill backup schedule nightly`, or give it the schedule `never`"
     )]
     NoBackupSchedule(VolumeId),
     #[error("nothing backs up the bind mount {0}. Give it a backup schedule, or make it read-only")]

@@ -157,7 +157,9 @@ fn describe(cluster: &Cluster, Loss { workload, node, obstacle }: &Loss) -> Fail
             format!(
                 "the data of {service} needs a mirror, but that node or all others lack DRBD or device-mapper"
             ),
-            format!("{INSTALL_DRBD}. A volume whose data may be lost needs no mirror: see `disposable`"),
+            format!(
+                "{INSTALL_DRBD}. Without a mirror, see `standby` for a copy that fails over by command, or `disposable` if the data may be lost"
+            ),
         ),
         Obstacle::AnonymousVolume(path) => (
             format!("{service} has an anonymous volume at {path}, which its image may declare with VOLUME"),

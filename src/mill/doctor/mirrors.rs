@@ -34,7 +34,7 @@ pub(super) fn judge(mirrors: Mirrors) -> Finding {
             "use a kernel with the module `wireguard`",
         ),
         Mirrors::Unavailable(MirrorObstacle::NoDrbd) => unavailable(
-            "they need the kernel's own DRBD 8.4, which Ubuntu has in `linux-image-extra-virtual`",
+            "`modprobe drbd` finds no DRBD 8.4; boot Debian's own kernel, or on Ubuntu install `linux-image-extra-virtual`",
         ),
         Mirrors::Unavailable(MirrorObstacle::NoDeviceMapper) => {
             unavailable("they need device-mapper (`modprobe dm-delay`), and this check needs root")
