@@ -2,6 +2,7 @@
 //! costs at most that backup (product promise P15).
 
 use std::fs;
+use std::time::Duration;
 
 use serde_json::Value;
 
@@ -18,6 +19,9 @@ pub(super) const BACKUPS: Scenario =
     Scenario { name: "backups_from_snapshots", setup: ScenarioSetup::Guest(backups) };
 
 const VOLUME: &str = "shop/data";
+
+/// Deriving a key touches 128 MB, and each page fault of a guest is traced. Beside other guests, a try can pass Mill's deadline.
+const STORE_OPENS_WITHIN: Duration = Duration::from_secs(300);
 
 /// The volume's directory in the guest.
 const DATA: &str = "/var/lib/mill/volumes/shop/data";
@@ -72,7 +76,11 @@ pub(crate) fn create_store(guest: &Guest, size: &str) -> Result<(), Failed> {
         "mkdir {STORE} && mkfs.ext4 -q {STORE}.img {size} && fallocate -l {size} {STORE}.img"
     ))?;
     guest.shell(&format!("mount -o loop {STORE}.img {STORE} && rmdir {STORE}/lost+found"))?;
-    guest.mill.feed(&["backup", "store", "set", STORE, "--passphrase-file", "-"], "correct horse").map(drop)
+    until("the store is set", STORE_OPENS_WITHIN, || {
+        let set =
+            guest.mill.feed(&["backup", "store", "set", STORE, "--passphrase-file", "-"], "correct horse");
+        set.map(|_| PollResult::Yes(()))
+    })
 }
 
 fn maps_a_volume_that_an_older_version_has_mounted(guest: &Guest) -> Result<(), Failed> {

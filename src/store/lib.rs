@@ -63,7 +63,7 @@ pub fn serve(timings: &Timings) -> io::Result<()> {
     let mut line = String::new();
     io::stdin().lock().read_line(&mut line)?;
     let input: WorkerInput = serde_json::from_str(&line)?;
-    // Deriving the key reports no progress, so at a low priority it would count as stalled on a busy node.
+    // A client waits while the key is derived, and at a low priority a busy node would miss its deadline.
     if !matches!(input.request.task, StoreTask::Open { .. }) {
         mill_drivers::host::lower_priority();
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use futures::future::join_all;
 use mill_actors::backups::store::OpenStore;
@@ -222,7 +223,9 @@ async fn set(Call { server, caller, cluster, .. }: Call, request: StoreRequest) 
     let opening = StoreAccess { is_read_only: cluster.is_rehearsal, ..access.clone() };
     let request = store::StoreRequest { access: opening, task, retry_time: CLIENT_RETRY_TIME };
     let open = server.backend.drivers().stores.run(request, Arc::default());
-    let opened = in_time(&server, server.timings.api_write_deadline / 2, open).await?;
+    let within = server.timings.api_write_deadline / 2;
+    let opened = timeout(within, open).await.map_err(|_| not_opened(&server, within))?;
+    let opened = opened.map_err(|error| unusable(&server, &error))?;
     let crashed = |error: &dyn std::error::Error| {
         ApiError::new(Code::Crashed, "the store's key can't be encrypted").because(error_chain(error))
     };
@@ -329,14 +332,11 @@ async fn remove(Call { server, caller, .. }: Call) -> Answer<EmptyAnswer> {
     Ok(EmptyAnswer {})
 }
 
-async fn in_time<T>(
-    server: &Server,
-    within: std::time::Duration,
-    work: impl Future<Output = Result<T, StoreError>>,
-) -> Answer<T> {
-    let answer =
-        timeout(within, work).await.unwrap_or(Err(StoreError::Stalled { seconds: within.as_secs() }));
-    answer.map_err(|error| unusable(server, &error))
+fn not_opened(server: &Server, within: Duration) -> ApiError {
+    let message = format!("{} couldn't open the backup store in {} s", server.node_name(), within.as_secs());
+    ApiError::new(Code::Conflict, message)
+        .because("the store doesn't answer, or the node is too busy to derive the key from the passphrase")
+        .hint("check that the node reaches the store, and run the command again")
 }
 
 fn unusable(server: &Server, error: &StoreError) -> ApiError {
