@@ -141,6 +141,7 @@ pub const CORE: &[Scenario] = &[
     outages::OUTAGES,
     compose::UP,
     compose_data::KEEPS,
+    upgraded::FROM_BF3EBD3,
     upgraded::FROM_D4583BA,
     upgraded::FROM_2A6A27C,
     upgraded::FROM_071FAA5,

@@ -11,6 +11,8 @@ use crate::harness::json::Fields as _;
 use crate::harness::world::{SETTLES_WITHIN, endpoint, observed, settled};
 use crate::harness::{Context as _, Failed, Machine, PollResult, until};
 
+pub(super) const FROM_BF3EBD3: Scenario =
+    Scenario { name: "rolling_upgrade_bf3ebd3", setup: ScenarioSetup::Older("bf3ebd3", with_same_features) };
 pub(super) const FROM_D4583BA: Scenario =
     Scenario { name: "rolling_upgrade_d4583ba", setup: ScenarioSetup::Older("d4583ba", with_same_features) };
 pub(super) const FROM_2A6A27C: Scenario =

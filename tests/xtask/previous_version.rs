@@ -7,7 +7,7 @@ use crate::shell::{CommandError, PathContext as _, Shell, say};
 use crate::workspace::Workspace;
 
 /// Released commits whose nodes work together with this version's during an upgrade, newest first.
-pub(crate) const RELEASES: [&str; 4] = ["d4583ba", "2a6a27c", "071faa5", "570e751"];
+pub(crate) const RELEASES: [&str; 5] = ["bf3ebd3", "d4583ba", "2a6a27c", "071faa5", "570e751"];
 
 /// The log level with which the upgrade scenarios last passed. With any other level, `cargo xtask ci` builds the releases and
 /// runs the scenarios. Update it afterwards, which saves a new machine those builds.
