@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use mill_api::plan::NodeRefusal;
 use mill_api::status::Alarm;
 use mill_control::leader::DownNodes;
-use mill_control::leader::availability::{Layout, Loss, Obstacle};
+use mill_control::leader::availability::{Layout, Loss, Obstacle, requirements};
 use mill_fsm::{Cluster, Step};
 use mill_model::availability::{FailureCause, FailureOutcome, Verdict};
 use mill_model::limits::IMAGE_COPIES;
 use mill_model::route::ANY_HOST;
 use mill_model::spec::pinned_node;
-use mill_model::{NodeId, ProjectName, ProjectSpec, ServiceSpec, VolumeId};
+use mill_model::{ProjectName, ProjectSpec, ServiceSpec, VolumeId};
 
 use crate::mirrors::INSTALL_DRBD;
 use crate::warnings::Warning;
@@ -49,29 +49,23 @@ pub fn after_deploy(view: &View<'_>, target: &ProjectSpec, steps: &[Step]) -> Op
 
 /// Lists the requirements of high availability that a deploy would break: its own, and others' for lack of room.
 pub fn broken_by(view: &View<'_>, target: &ProjectSpec, steps: &[Step]) -> Vec<(ProjectName, FailureCause)> {
-    if !is_required(view.cluster) && !target.services.iter().any(ServiceSpec::requires_high_availability) {
+    let losses = requirements::broken_by(view.cluster, &view.down, &view.voters, target, steps);
+    if losses.is_empty() {
         return vec![];
     }
     let none = DownNodes::new();
-    let before = Layout::new(view.cluster, &none).losses(&view.voters);
     let layout = Layout::new(view.cluster, &none).after_deploy(&view.down, target, steps);
-    let is_new = |loss: &Loss| {
-        loss.workload.project == target.name
-            || before.iter().all(|old| (&old.workload, old.node) != (&loss.workload, loss.node))
-    };
-    let mut losses = required_losses(&layout, &view.voters);
-    losses.retain(is_new);
     let verdicts = judge(view.cluster, &layout, &losses).into_iter();
     verdicts.flat_map(|it| it.causes.into_iter().map(move |cause| (it.project.clone(), cause))).collect()
 }
 
 /// One warning for each project that doesn't meet its requirement.
 pub(crate) fn warnings(view: &View<'_>) -> Vec<Warning> {
-    if !is_required(view.cluster) {
+    if !requirements::exist(view.cluster) {
         return vec![];
     }
     let layout = Layout::new(view.cluster, &view.down);
-    let mut losses = required_losses(&layout, &view.voters);
+    let mut losses = requirements::unmet(&layout, &view.voters);
     losses.retain(|loss| loss.node.is_some() && !may_end_with_deploy(view.cluster, loss));
     let warning = |verdict: Verdict| {
         let detail = format!(": {}: {}", verdict.summary(), verdict.causes.first()?.reason);
@@ -84,22 +78,6 @@ pub(crate) fn warnings(view: &View<'_>) -> Vec<Warning> {
 fn may_end_with_deploy(cluster: &Cluster, loss: &Loss) -> bool {
     cluster.active_deploy(&loss.workload.project).is_some()
         && !matches!(loss.obstacle, Obstacle::Mirror(_) | Obstacle::NoDrbd | Obstacle::NoQuorum)
-}
-
-fn is_required(cluster: &Cluster) -> bool {
-    let mut services = cluster.projects.values().flat_map(|project| project.services.values());
-    services.any(|service| service.spec.requires_high_availability())
-}
-
-fn required_losses(layout: &Layout<'_>, voters: &BTreeSet<NodeId>) -> Vec<Loss> {
-    let services = layout.services().filter(|(_, spec)| spec.requires_high_availability());
-    let mut required = BTreeSet::new();
-    required.extend(
-        services.map(|(project, spec)| (project, spec.container.network_owner().unwrap_or(&spec.name))),
-    );
-    let mut losses = layout.losses(voters);
-    losses.retain(|loss| required.contains(&(&loss.workload.project, &loss.workload.name)));
-    losses
 }
 
 fn judge(cluster: &Cluster, layout: &Layout<'_>, losses: &[Loss]) -> Vec<Verdict> {

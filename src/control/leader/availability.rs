@@ -4,6 +4,7 @@
 //! compares the result with the real failover.
 
 mod mirrors;
+pub mod requirements;
 
 use std::collections::{BTreeMap, BTreeSet};
 
