@@ -30,6 +30,8 @@ sim *ARGS="SEEDS=2000":
             SEED=*) options+=(--seed "${argument#*=}") ;;
             CLUSTERS=*) options+=(--clusters "${argument#*=}") ;;
             CLUSTER=*) options+=(--cluster "${argument#*=}") ;;
+            MIRRORS=*) options+=(--mirrors "${argument#*=}") ;;
+            MIRROR=*) options+=(--mirror "${argument#*=}") ;;
             *) options+=("$argument") ;;
         esac
     done

@@ -33,6 +33,8 @@ mod tests;
 
 pub use context::Context;
 pub use machine::{Activity, VolumeStateMachine, volumes_of_node};
+#[cfg(any(test, feature = "fakes"))]
+pub use mirror::drbd_model;
 pub use mirror::{MirrorOperation, MirrorStateMachine, MirrorTask, VolumeUse};
 pub use operation::{
     BackupOperation, CloudOperation, ErrorKind, Operation, OperationError, OperationResult, Reply,

@@ -2,9 +2,9 @@
 //! and badly, programs crash, disks tear, daemons die at any step, messages get lost, machines are cut off, and what Mill
 //! promises is checked all along.
 //!
-//! - `mill-sim [--seeds N] [--clusters N] [--from S]` plays N seeds from S (0) on, after those that once found a bug, and
-//!   as many clusters.
-//! - `mill-sim --seed S` and `--cluster S` play one and print its whole log.
+//! - `mill-sim [--seeds N] [--clusters N] [--mirrors N] [--from S]` plays N seeds from S (0) on, after those that once found a
+//!   bug, and as many clusters, without and with mirrors.
+//! - `mill-sim --seed S`, `--cluster S` and `--mirror S` play one and print its whole log.
 //!
 //! # What is real
 //! The log (`mill-wal`, `mill-consensus`, `control::replica`) over the disk that tears, who takes part in it
@@ -32,6 +32,7 @@ struct SimArgs {
     from: u64,
     seeds: u64,
     clusters: u64,
+    mirrors: u64,
     one: Option<SimRun>,
 }
 
@@ -39,35 +40,46 @@ struct SimArgs {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct SimRun {
     machines: u64,
+    has_mirrors: bool,
     seed: u64,
 }
 
 impl SimRun {
     const fn alone(seed: u64) -> Self {
-        Self { machines: 1, seed }
+        Self { machines: 1, has_mirrors: false, seed }
     }
 
     /// Three to nine machines.
     const fn cluster(seed: u64) -> Self {
-        Self { machines: 3 + seed % 7, seed }
+        Self { machines: 3 + seed % 7, has_mirrors: false, seed }
+    }
+
+    /// Mostly three machines, where room is scarcest, and else four.
+    const fn mirrored(seed: u64) -> Self {
+        Self { machines: 3 + seed % 4 / 3, has_mirrors: true, seed }
     }
 
     fn begin(self, log: Log) -> World {
-        World::new(self.seed, self.machines, log)
+        let create = if self.has_mirrors { World::with_mirrors } else { World::new };
+        create(self.seed, self.machines, log)
     }
 }
 
 impl fmt::Display for SimRun {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.machines == 1 { "seed" } else { "cluster" })?;
-        write!(f, " {}", self.seed)
+        let kind = match self {
+            Self { has_mirrors: true, .. } => "mirror",
+            Self { machines: 1, .. } => "seed",
+            _ => "cluster",
+        };
+        write!(f, "{kind} {}", self.seed)
     }
 }
 
-const USAGE: &str = "usage: mill-sim [--seeds N] [--clusters N] [--from S] | --seed S | --cluster S";
+const USAGE: &str = "usage: mill-sim [--seeds N] [--clusters N] [--mirrors N] [--from S] | --seed S | --cluster S | --mirror S";
 
 fn asked() -> Option<SimArgs> {
-    let mut asked = SimArgs { from: 0, seeds: 2000, clusters: 0, one: None };
+    let mut asked = SimArgs { from: 0, seeds: 2000, clusters: 0, mirrors: 0, one: None };
     let mut words = std::env::args().skip(1);
     while let Some(word) = words.next() {
         let number = words.next()?.parse().ok()?;
@@ -75,6 +87,8 @@ fn asked() -> Option<SimArgs> {
             "--seeds" => asked.seeds = number,
             "--from" => asked.from = number,
             "--clusters" => asked.clusters = number,
+            "--mirrors" => asked.mirrors = number,
+            "--mirror" => asked.one = Some(SimRun::mirrored(number)),
             "--seed" => asked.one = Some(SimRun::alone(number)),
             "--cluster" => asked.one = Some(SimRun::cluster(number)),
             _ => return None,
@@ -119,7 +133,8 @@ fn many(out: &mut impl std::io::Write, asked: &SimArgs) -> std::io::Result<u64> 
     let from = |count: u64| asked.from..asked.from.saturating_add(count);
     let known = seeds::REGRESSIONS.iter().map(|(seed, _)| *seed);
     let alone = known.chain(from(asked.seeds)).map(SimRun::alone);
-    let stories: Vec<SimRun> = alone.chain(from(asked.clusters).map(SimRun::cluster)).collect();
+    let mut stories: Vec<SimRun> = alone.chain(from(asked.clusters).map(SimRun::cluster)).collect();
+    stories.extend(from(asked.mirrors).map(SimRun::mirrored));
     let (failures, tally) = play_all(&stories);
     for (story, what) in &failures {
         tell(out, *story, what)?;
@@ -244,7 +259,7 @@ mod tests {
 
     #[test]
     fn what_was_played_is_counted_and_printed() {
-        let asked = SimArgs { from: 0, seeds: 12, clusters: 2, one: None };
+        let asked = SimArgs { from: 0, seeds: 12, clusters: 2, mirrors: 0, one: None };
         let told = printed(|out| many(out, &asked).map(|_| ()));
         let played = told.lines().find(|line| line.starts_with("played:")).unwrap_or_default();
         for what in ["deploys", "containers run", "crashes of the daemon", "power losses", "messages lost"] {

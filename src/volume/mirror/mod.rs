@@ -2,6 +2,8 @@
 
 mod connection;
 mod decision;
+#[cfg(any(test, feature = "fakes"))]
+pub mod drbd_model;
 #[cfg(test)]
 mod model;
 mod schedule;

@@ -7,8 +7,8 @@ use mill_control::leader::{Decision, DecisionTurn, DownNodes, LeaderInput, decid
 use mill_control::members;
 use mill_control::prefetch::PrefetchTracker;
 use mill_fsm::{Admission, Command};
-use mill_model::node::NodeFacts;
-use mill_model::{Bytes, Labels, Millicores, Networks, NodeId, NodeName, Phase, Resources, Roles, Term};
+use mill_model::node::{NodeFacts, NodeOffer};
+use mill_model::{Labels, Millicores, Networks, NodeId, NodeName, Phase, Resources, Roles, Term};
 
 use super::raft::Proposer;
 use super::{Due, MailboxId, SimMessage};
@@ -48,7 +48,7 @@ impl World {
         let command = match known {
             true => Command::RegisterNode(node),
             false => Command::Bootstrap {
-                level: mill_fsm::level::LEVEL,
+                level: self.level,
                 cluster_id: "sim".to_owned(),
                 node,
                 admin_token_hash: [1; 32],
@@ -97,7 +97,7 @@ impl World {
     }
 
     fn facts(&self, id: NodeId) -> Option<NodeFacts> {
-        let capacity = Resources { cpu: Millicores(self.user.capacity), memory: Bytes(64 << 30) };
+        let capacity = Resources { cpu: Millicores(self.user.capacity), memory: self.user.memory };
         Some(NodeFacts {
             id,
             name: NodeName::new(format!("node-{id}")).ok()?,
@@ -108,7 +108,7 @@ impl World {
             mesh_keys: vec![],
             allowed: Default::default(),
             tls_key: None,
-            offer: Default::default(),
+            offer: NodeOffer { mirrors: self.operator.is_some(), ..NodeOffer::default() },
         })
     }
 

@@ -335,6 +335,7 @@ impl World {
         if self.truth.as_ref().is_none_or(|(before, _)| is_news(*before)) {
             self.judge_state(&cluster)?;
             self.follow_volumes(&cluster)?;
+            self.judge_protection(&cluster)?;
             self.truth = Some((applied, cluster));
             self.judge_data()?;
         }

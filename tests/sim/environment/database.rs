@@ -70,17 +70,7 @@ impl World {
 
     fn set_up(&mut self, cluster: &Cluster) -> Option<Command> {
         if cluster.backup_store.is_none() {
-            let store = BackupStore {
-                location: "/store".to_owned(),
-                series: "sim".to_owned(),
-                sealed: [1].into(),
-                has_old_key: false,
-                state_backups: BackupStatus::default(),
-                former_series: vec![],
-                status: StoreStatus::default(),
-                schedule: Default::default(),
-            };
-            return Some(DataCommand::SetStore(Some(Box::new(store))).into());
+            return Some(set_store());
         }
         if cluster.provider.is_none() {
             let name = ProviderName::Hetzner;
@@ -184,4 +174,19 @@ impl World {
             _ => Command::ResetVolume(id),
         })
     }
+}
+
+/// Returns the command that gives the cluster a backup store.
+pub(crate) fn set_store() -> Command {
+    let store = BackupStore {
+        location: "/store".to_owned(),
+        series: "sim".to_owned(),
+        sealed: [1].into(),
+        has_old_key: false,
+        state_backups: BackupStatus::default(),
+        former_series: vec![],
+        status: StoreStatus::default(),
+        schedule: Default::default(),
+    };
+    DataCommand::SetStore(Some(Box::new(store))).into()
 }

@@ -3,10 +3,12 @@
 
 pub(crate) mod database;
 mod docker_lifecycle;
+pub(crate) mod drbd;
 mod keeper;
 pub(crate) mod program;
 pub(crate) mod records;
 pub(crate) mod runtime;
+pub(crate) mod shop;
 mod spawner;
 pub(crate) mod storage;
 pub(crate) mod user;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use mill_model::Timestamp;
 use mill_model::cloud::{Change, VolumeListing};
 use mill_model::volume::{Fingerprint, Inspection, NewCopy};
+use mill_model::{Bytes, Timestamp};
 
 pub(crate) type Stamp = Option<Timestamp>;
 
@@ -17,6 +17,13 @@ pub(crate) enum Content {
     Empty,
     /// The state after the write with this number.
     Written(u64),
+}
+
+/// The size of a volume's file system, and its use.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Usage {
+    pub(crate) size: Bytes,
+    pub(crate) used: Bytes,
 }
 
 /// All that one disk has under the name of one volume.

@@ -31,6 +31,7 @@ pub(crate) const PROJECTS: usize = 3;
 pub(crate) struct User {
     /// Thousandths of a core that the machine has.
     pub(crate) capacity: u32,
+    pub(crate) memory: Bytes,
     projects: Vec<ProjectSpec>,
     images: u64,
     /// Bad images, in a hundred.
@@ -50,6 +51,7 @@ impl User {
         let projects = (0..dice.between(1, PROJECTS as u64)).filter_map(named).collect();
         Self {
             capacity,
+            memory: Bytes(64 << 30),
             projects,
             images: 0,
             bad: dice.below(60),
@@ -60,7 +62,7 @@ impl User {
     }
 }
 
-pub(super) fn name<N: TryFrom<String>>(text: String) -> Option<N> {
+pub(crate) fn name<N: TryFrom<String>>(text: String) -> Option<N> {
     N::try_from(text).ok()
 }
 
@@ -403,7 +405,7 @@ fn undeploy(cluster: &Cluster, project: &ProjectName) -> Option<Command> {
     Some(begin(DeployKind::Undeploy, ProjectSpec { name, services: vec![], tasks: vec![] }, false))
 }
 
-pub(super) fn begin(kind: DeployKind, target: ProjectSpec, replace: bool) -> Command {
+pub(crate) fn begin(kind: DeployKind, target: ProjectSpec, replace: bool) -> Command {
     let target = Arc::new(target);
     Command::BeginDeploy(mill_fsm::NewDeploy { replace, ..mill_fsm::NewDeploy::new(kind, target, "user") })
 }

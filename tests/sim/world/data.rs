@@ -14,7 +14,7 @@ use mill_model::{NodeId, Timestamp, VolumeId};
 use super::machine::Machine;
 use super::{Event, SimResult, World, broken};
 use crate::daemon::volumes::{Link, StandbyLink};
-use crate::environment::storage::{Cloud, Content, Device, Stamp, VolumeFiles};
+use crate::environment::storage::{Cloud, Content, Device, Stamp, Usage, VolumeFiles};
 use crate::environment::{Container, Name};
 
 /// A planted bug: a test leaves this step out, to show that the checks notice.
@@ -43,8 +43,9 @@ pub(crate) struct VolumeWorld {
     /// The backup store. The volumes of one instant have one id.
     pub(crate) backups: BTreeMap<String, StoredBackup>,
     pub(crate) skipped: Option<SkippedStep>,
+    pub(crate) usage: BTreeMap<(VolumeId, Stamp), Usage>,
     /// The data that each copy must have, once it has been a volume.
-    expected: BTreeMap<(VolumeId, Stamp), Content>,
+    pub(super) expected: BTreeMap<(VolumeId, Stamp), Content>,
     /// The stamp and the node of each volume in the last state.
     current: BTreeMap<VolumeId, (Stamp, NodeId)>,
     /// Data that a restore or a move within its node has replaced, with the stamp of its successor.
@@ -64,6 +65,7 @@ pub(crate) struct StoredBackup {
 #[derive(Debug, Clone)]
 pub(crate) struct Binding {
     pub(crate) id: VolumeId,
+    node: NodeId,
     stamp: Stamp,
     mount: VolumeMount,
     /// `None` for a volume on the machine's disk, and for a cloud volume that wasn't mounted.
@@ -86,8 +88,10 @@ impl World {
             cluster.and_then(|it| it.allocs.get(&assignment.alloc)).is_some_and(|alloc| alloc.is_live());
         let is_ready =
             |id: &VolumeId| self.here.disk_mounts.get(id).is_some_and(|mount| mount.epoch.is_some());
+        let bindings = self.bindings(assignment);
         cluster.is_some_and(|cluster| are_created(cluster, assignment))
-            && self.bindings(assignment).iter().all(|it| !it.mount.cloud || is_live && is_ready(&it.id))
+            && bindings.iter().all(|it| !it.mount.cloud || is_live && is_ready(&it.id))
+            && !bindings.iter().any(|it| self.awaits_mirror(&it.id, it.stamp))
     }
 
     /// Mounts the persistent volumes of an alloc. Returns false if data is missing, a device fails, or another node has had it since.
@@ -112,14 +116,15 @@ impl World {
             let id = VolumeId::new(&assignment.workload.project, &mount.name);
             let device =
                 self.here.disk_mounts.get(&id).and_then(|it| it.device.clone()).filter(|_| mount.cloud);
-            Binding { id, stamp: assignment.stamps.get(&mount.name).copied(), mount: mount.clone(), device }
+            let stamp = assignment.stamps.get(&mount.name).copied();
+            Binding { id, node: self.here.id, stamp, mount: mount.clone(), device }
         };
         assignment.container.persistent_volumes().map(bind).collect()
     }
 
     /// Has each container write once.
     pub(super) fn all_write(&mut self) -> SimResult {
-        if self.wild {
+        if self.wild || self.operator.is_some() {
             let next = self.dice.between(50, 800);
             self.at(next, Event::Write);
         }
@@ -134,12 +139,13 @@ impl World {
     /// Has a container change all its volumes at one instant. It must find what was written last.
     pub(crate) fn container_writes(&mut self, name: &Name) -> SimResult {
         let container = self.here.runtime.containers.get(name).filter(|it| it.is_running() && !it.is_paused);
+        let container = container.filter(|it| !it.bindings.iter().any(|it| self.is_held_back(it)));
         let bindings: Vec<Binding> =
             container.into_iter().flat_map(|it| self.writable(it)).cloned().collect();
         let is_judged = self.is_member(self.here.id) && !self.volumes.has_lost_history;
         for Binding { id, stamp, .. } in bindings.clone() {
             let expected = self.volumes.expected.get(&(id.clone(), stamp)).copied().unwrap_or_default();
-            let found = self.files(&id).and_then(|files| files.content(stamp));
+            let found = self.content_through_device(&id).or_else(|| self.files(&id)?.content(stamp));
             if is_judged && found != Some(expected) {
                 return broken(format!("P14: {name:?} finds {found:?} in {id} instead of {expected:?}"));
             }
@@ -151,7 +157,9 @@ impl World {
         }
         let content = Content::Written(self.number());
         for Binding { id, stamp, .. } in bindings {
-            self.files(&id).into_iter().for_each(|files| files.write(stamp, content));
+            if !self.write_through_device(&id, content) {
+                self.files(&id).into_iter().for_each(|files| files.write(stamp, content));
+            }
             self.volumes.expected.insert((id, stamp), content);
             self.tally.writes += 1;
         }
@@ -198,6 +206,8 @@ impl World {
             } else if volume.node != node && volume.disk.is_some() {
                 self.tally.cloud_moves += 1;
                 self.judge_handover(&id, node)?;
+            } else if volume.node != node && cluster.mirror_of(&id).is_some() {
+                self.follow_promotion(cluster, &id, volume)?;
             } else if volume.node != node {
                 self.tally.adoptions += 1;
             }
@@ -223,7 +233,7 @@ impl World {
             let found = files
                 .and_then(|it| it.content(volume.stamp()).or(it.detached_content(volume.stamp())))
                 .unwrap_or_default();
-            if found != expected {
+            if found != expected && self.content_on_secondary(cluster, id) != Some(expected) {
                 return broken(format!(
                     "P14: {id} has {found:?} on {} instead of {expected:?}",
                     volume.node_name
@@ -341,8 +351,13 @@ impl World {
 
     /// Returns true if a container has lost its cloud volumes, or its volumes have failed over. It may run until its node hears of that.
     pub(super) fn is_fenced(&self, container: &Container) -> bool {
-        container.bindings.iter().any(|it| it.mount.cloud || self.is_diverged(it))
+        container.bindings.iter().any(|it| it.mount.cloud || self.is_diverged(it) || self.is_held_back(it))
             && self.writable(container).next().is_none()
+    }
+
+    /// Returns true if a mirror lets no write through.
+    pub(super) fn is_held_back(&self, binding: &Binding) -> bool {
+        !self.acknowledges_writes(binding.node, &binding.id)
     }
 
     fn is_diverged(&self, binding: &Binding) -> bool {
@@ -353,7 +368,10 @@ impl World {
         let is_attached =
             |it: &Binding| it.device.as_ref().is_some_and(|device| self.volumes.cloud.is_attached(device));
         container.bindings.iter().filter(move |it| {
-            !it.mount.read_only && !self.is_diverged(it) && (!it.mount.cloud || is_attached(it))
+            !it.mount.read_only
+                && !self.is_diverged(it)
+                && !self.is_held_back(it)
+                && (!it.mount.cloud || is_attached(it))
         })
     }
 

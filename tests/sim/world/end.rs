@@ -31,7 +31,7 @@ pub(crate) struct Calmness {
     began: Option<Timestamp>,
     peace_since: Option<Timestamp>,
     /// Machines that are away for long.
-    gone: BTreeSet<NodeId>,
+    pub(super) gone: BTreeSet<NodeId>,
     /// The verdict on the machine that is away, if it has no power.
     prediction: Prediction,
     has_missed_one: bool,
@@ -189,7 +189,7 @@ impl World {
         self.die(crash)
     }
 
-    fn come_back(&mut self) {
+    pub(super) fn come_back(&mut self) {
         for node in std::mem::take(&mut self.calmness.gone) {
             self.visit(node);
             note!(self, "======== it comes back");
@@ -214,7 +214,7 @@ impl World {
     }
 
     /// Returns the reason for which the simulation hasn't settled yet.
-    fn unrest(&self) -> Option<String> {
+    pub(super) fn unrest(&self) -> Option<String> {
         let Some((index, cluster)) = &self.truth else { return Some("there is no state".to_owned()) };
         let down: DownNodes = self.calmness.gone.clone();
         let there = || self.machines().filter(|machine| !down.contains(&machine.id));

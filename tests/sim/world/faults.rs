@@ -33,6 +33,20 @@ pub(super) fn timings(dice: &mut SeededRng) -> Timings {
 }
 
 impl FaultRates {
+    pub(super) const fn none() -> Self {
+        Self {
+            wild_for: Duration::ZERO,
+            trouble_every: 0,
+            deed_every: 0,
+            calls_fail: 0,
+            records_fail: 0,
+            log_rots: 0,
+            records_rot: 0,
+            leader_is_late: 0,
+            messages_lost: 0,
+        }
+    }
+
     pub(super) fn draw(dice: &mut SeededRng) -> Self {
         let fine = dice.percent(15);
         Self {

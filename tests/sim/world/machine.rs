@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mill_drivers::disk::FakeDisk;
-use mill_model::{AllocId, NodeId, Timestamp, VolumeId};
+use mill_model::{AllocId, Bytes, NodeId, Timestamp, VolumeId};
 
 use super::faults::Rot;
 use super::outages::Stall;
 use super::{Event, World};
 use crate::daemon::Daemon;
-use crate::environment::storage::{DiskMount, VolumeFiles};
+use crate::environment::drbd::MarkedImage;
+use crate::environment::storage::{DiskMount, Stamp, VolumeFiles};
 use crate::environment::{Container, FakeRecord, Name, Runtime, Space};
 use crate::rng::SeededRng;
 
@@ -28,6 +29,10 @@ pub(crate) struct Machine {
     pub(crate) space: Space,
     pub(crate) volumes: BTreeMap<VolumeId, VolumeFiles>,
     pub(crate) disk_mounts: BTreeMap<VolumeId, DiskMount>,
+    pub(crate) marked: BTreeMap<VolumeId, MarkedImage>,
+    pub(crate) image_sizes: BTreeMap<(VolumeId, Stamp), Bytes>,
+    /// True if no image can be created or enlarged for a mirror.
+    pub(crate) is_volume_disk_full: bool,
     /// The containers that were started with each volume.
     pub(crate) writer_starts: BTreeMap<VolumeId, u64>,
     /// True if it was another node before.
@@ -58,6 +63,9 @@ impl Machine {
             space: Space::default(),
             volumes: BTreeMap::new(),
             disk_mounts: BTreeMap::new(),
+            marked: BTreeMap::new(),
+            image_sizes: BTreeMap::new(),
+            is_volume_disk_full: false,
             writer_starts: BTreeMap::new(),
             has_rejoined: false,
             runtime: Runtime::default(),

@@ -6,6 +6,7 @@ pub(crate) mod end;
 pub(crate) mod faults;
 pub(crate) mod log;
 pub(crate) mod machine;
+pub(crate) mod mirrors;
 mod missing_data;
 mod outages;
 mod reverts;
@@ -35,6 +36,7 @@ use data::VolumeWorld;
 use end::Calmness;
 use log::{Log, note};
 use machine::{FIRST, Machine};
+use mirrors::Operator;
 use tally::Tally;
 use wire::{InFlightMessage, Line, Wires};
 
@@ -71,6 +73,12 @@ pub(crate) enum Event {
     DataReturns,
     /// The containers write to their volumes.
     Write,
+    /// The devices of all mirrors take a step.
+    Devices,
+    /// The operator of a mirrored project looks at the cluster, and may act.
+    Operator,
+    /// The fault of the operator's round strikes.
+    Strike,
     /// A request reaches the provider.
     Cloud(CloudRequest),
     /// Something goes wrong.
@@ -128,6 +136,8 @@ pub(crate) struct World {
     pub(crate) dice: SeededRng,
     pub(crate) log: Log,
     pub(crate) timings: Arc<Timings>,
+    /// The log level of the cluster.
+    pub(crate) level: u32,
     pub(crate) weather: FaultRates,
     pub(crate) wild: bool,
     queue: BTreeMap<(Timestamp, u64), (NodeId, Event)>,
@@ -139,6 +149,8 @@ pub(crate) struct World {
     born: u64,
     pub(crate) wires: Wires,
     pub(crate) user: User,
+    /// Present in a run with mirrors, where it replaces the user and the random faults.
+    pub(crate) operator: Option<Operator>,
     pub(crate) volumes: VolumeWorld,
     /// Kind of the program in each image.
     pub(crate) kinds: BTreeMap<Digest, Kind>,
@@ -173,6 +185,7 @@ impl World {
             now: START,
             log,
             timings,
+            level: mill_fsm::level::LEVEL,
             wild: true,
             queue: BTreeMap::new(),
             drawn: 0,
@@ -181,6 +194,7 @@ impl World {
             born: machines,
             wires: Wires::default(),
             user,
+            operator: None,
             volumes: VolumeWorld::default(),
             kinds: BTreeMap::new(),
             truth: None,
@@ -308,6 +322,12 @@ impl World {
             }
             Event::DatabaseUser => self.database_user_acts(),
             Event::Write => self.all_write(),
+            Event::Devices => {
+                self.step_devices();
+                Ok(())
+            }
+            Event::Operator => self.operate(),
+            Event::Strike => self.strike(),
             Event::Cloud(request) => self.provider_answers(request),
             Event::Fault => self.trouble(),
             Event::Calm => {
@@ -393,6 +413,7 @@ impl World {
         if power_is_lost {
             self.forget_unwritten_runs();
             self.here.runtime.reboot();
+            self.lose_devices();
             self.here.runtime.away_until = Timestamp::default();
             pause += 5000;
         }

@@ -3,7 +3,6 @@
 //! A breadth-first search tries every order of events with a limited number of faults. Views of the agreement lag, requests arrive
 //! late, and anything may happen between a node's look at its device and its action.
 
-mod drbd;
 mod world;
 
 use std::collections::btree_map::Entry;

@@ -5,7 +5,7 @@ use mill_model::NodeId;
 use mill_model::mirror::{DeviceState, DiskState, Link, MirrorEpoch};
 
 use super::super::decision::{Action, Facts, Memory, Obstacle, decide};
-use super::drbd::{self, Device, Replica};
+use super::super::drbd_model::{self as drbd, Device, Replica};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct World {
@@ -353,8 +353,8 @@ impl World {
         if !stays_connected {
             own.lose_link(Link::Closed);
         }
-        if !keeps_cache && own.has_disk(DiskState::Complete) {
-            own.has_all_on_disk = own.has_all;
+        if !keeps_cache {
+            own.flush();
         }
         own.epoch = mark.unwrap_or(own.epoch);
     }
@@ -362,13 +362,10 @@ impl World {
     fn connect(&mut self, node: usize, epoch: MirrorEpoch, is_primary: bool) {
         let keeps_metadata = self.omits(Omission::KeepsMetadata) && self.copies[node].epoch > MirrorEpoch(0);
         let own = &mut self.copies[node];
-        let is_intact = own.link() != Link::Closed && !own.is_ahead && !own.has_disk(DiskState::Failed);
-        if !is_primary && !is_intact {
-            own.device = Some(Device { is_new: !keeps_metadata, ..Device::NEW });
-            own.is_ahead = false;
+        if !is_primary {
+            own.prepare_to_receive(Device { is_new: !keeps_metadata, ..Device::NEW });
         }
-        own.epoch = epoch;
-        own.lose_link(Link::Waiting);
+        own.connect(epoch);
     }
 
     fn commit(&mut self, node: usize, step: MirrorStep, view: Pair) -> bool {
@@ -389,30 +386,13 @@ impl World {
         true
     }
 
-    /// A write that goes to a lost peer waits until the node notices that.
     fn can_write(&self, node: usize) -> bool {
-        let (own, peer) = (&self.copies[node], &self.copies[1 - node]);
-        let has_peer = own.is_connected() && peer.is_connected();
-        own.state().is_some_and(|state| state.is_primary && !state.is_frozen)
-            && (has_peer || !own.is_connected())
-            && (own.has_disk(DiskState::Complete) || has_peer && peer.has_disk(DiskState::Complete))
+        self.copies[node].can_write(&self.copies[1 - node])
     }
 
-    /// Acknowledges a write. It is synced on the primary's disk, but may be in the secondary's cache.
     fn write(&mut self, node: usize) {
         let (own, peer) = self.both(node);
-        let is_local = own.has_disk(DiskState::Complete);
-        let is_stale = if is_local { !own.has_all } else { !peer.has_all };
-        if is_local {
-            own.has_all_on_disk = own.has_all;
-        } else {
-            own.miss_write();
-        }
-        if own.is_connected() && !peer.has_disk(DiskState::Failed) {
-            peer.has_all_on_disk = false;
-        } else {
-            peer.miss_write();
-        }
+        let is_stale = own.write(peer);
         self.has_lost_a_write |= is_stale;
     }
 

@@ -2,6 +2,7 @@
 
 mod backup;
 mod cloud;
+mod mirror;
 mod standby;
 mod storage;
 mod transfer;
@@ -13,8 +14,8 @@ use std::time::Duration;
 use mill_fsm::{Command, DataCommand};
 use mill_model::VolumeId;
 use mill_volume::{
-    Activity, CloudTask, Context, Effect, ErrorKind, Input, Operation, OperationError, OperationResult,
-    ProviderStateMachine, Reply, VolumeStateMachine, volumes_of_node,
+    Activity, CloudTask, Context, Effect, ErrorKind, Input, MirrorStateMachine, MirrorTask, Operation,
+    OperationError, OperationResult, ProviderStateMachine, Reply, VolumeStateMachine, volumes_of_node,
 };
 
 pub(crate) use cloud::CloudRequest;
@@ -30,6 +31,7 @@ use crate::world::{SimResult, World};
 #[derive(Default)]
 pub(crate) struct VolumeActors {
     machines: BTreeMap<VolumeId, VolumeStateMachine>,
+    mirrors: MirrorStateMachine,
     provider: Option<ProviderStateMachine>,
     /// The running operations, by their number.
     running: BTreeMap<u64, RunningOperation>,
@@ -40,6 +42,7 @@ pub(crate) struct VolumeActors {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Worker {
     Volume(VolumeId, Activity),
+    Mirror(MirrorTask),
     Provider(CloudTask),
 }
 
@@ -103,6 +106,7 @@ impl World {
                 note!(self, "{:?} gets {result:?}", running.worker);
                 match running.worker {
                     Worker::Volume(id, activity) => self.step_volume(&id, Input::Finished(activity, result)),
+                    Worker::Mirror(task) => self.step_mirrors(Input::Finished(task, result)),
                     Worker::Provider(task) => self.step_provider(Input::Finished(task, result)),
                 }
             }
@@ -155,6 +159,7 @@ impl World {
                 .or_insert_with(|| VolumeStateMachine::new(id.clone()));
             self.step_volume(&id, Input::Changed)?;
         }
+        self.step_mirrors(Input::Changed)?;
         let daemon = self.daemon()?;
         if daemon.leader.is_some() {
             daemon.volumes.provider.get_or_insert_default();
@@ -176,6 +181,12 @@ impl World {
         let effects =
             self.with_context(|actors, context| Some(actors.machines.get_mut(id)?.step(context, input)));
         self.execute(effects, |activity| Worker::Volume(id.clone(), activity))
+    }
+
+    fn step_mirrors(&mut self, input: Input<MirrorTask>) -> SimResult {
+        let marked = self.marked_copies();
+        let effects = self.with_context(|actors, context| Some(actors.mirrors.step(context, &marked, input)));
+        self.execute(effects, Worker::Mirror)
     }
 
     fn step_provider(&mut self, input: Input<CloudTask>) -> SimResult {
@@ -256,7 +267,7 @@ impl World {
             Operation::KeepStandby { target, .. } => self.keep_standby(&running.worker, target)?,
             Operation::Writers(operation) => self.control_writers(&running.worker, operation)?,
             Operation::Backup(operation) => self.back_up(&mut running, operation)?,
-            Operation::Mirror(_) => Progress::failed(ErrorKind::Failed, "a simulated node has no DRBD"),
+            Operation::Mirror(operation) => Progress::Done(self.change_mirror(&operation)),
             Operation::Cloud(operation) => self.ask_provider(number, operation),
         };
         self.daemon()?.volumes.running.entry(number).and_modify(|known| known.read = running.read);

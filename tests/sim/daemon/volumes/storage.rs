@@ -4,6 +4,7 @@ use mill_model::VolumeId;
 use mill_model::volume::Disk;
 use mill_volume::{OperationError, OperationResult, Reply, StandbyTarget, StorageOperation};
 
+use crate::environment::storage::Stamp;
 use crate::world::data::SkippedStep;
 use crate::world::{SimResult, World};
 
@@ -15,6 +16,12 @@ impl World {
     ) -> SimResult<OperationResult> {
         if self.fails_by_chance() {
             return Ok(Err(OperationError::failed("the disk fails")));
+        }
+        if let Some(image) = self.here.marked.get(id).filter(|image| takes_away(&operation, image.stamp)) {
+            if image.replica.device.is_some() {
+                return Ok(Err(OperationError::failed("its mirror hasn't stopped yet")));
+            }
+            self.here.marked.remove(id);
         }
         let keeps_replaced = self.volumes.skipped != Some(SkippedStep::KeepReplaced);
         match (operation, self.files(id)) {
@@ -90,5 +97,18 @@ impl World {
         drop(bindings);
         self.here.disk_mounts.remove(id);
         Ok(Reply::Done)
+    }
+}
+
+/// Returns true if an operation removes or replaces the data with this stamp.
+fn takes_away(operation: &StorageOperation, present: Stamp) -> bool {
+    match *operation {
+        StorageOperation::Create { stamp, .. } => stamp != present,
+        StorageOperation::Install(stamp) => Some(stamp) != present,
+        StorageOperation::Discard(stamp)
+        | StorageOperation::KeepDiverged { stamp, .. }
+        | StorageOperation::KeepReplaced { stamp, .. } => stamp == present,
+        StorageOperation::Remove(_) | StorageOperation::KeepDeleted { .. } => true,
+        _ => false,
     }
 }

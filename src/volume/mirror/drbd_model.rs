@@ -1,32 +1,34 @@
 //! Models one volume on one node: its disk and its DRBD device, as drivers/block/drbd of Linux 6.1 has it.
+//!
+//! The model checker and the simulation both use it.
 
 use mill_model::Bytes;
 use mill_model::mirror::{CopyFiles, CopyState, DeviceState, DiskState, Link, MirrorEpoch};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) struct Replica {
+pub struct Replica {
     /// True if the image has every acknowledged write.
-    pub(super) has_all: bool,
+    pub has_all: bool,
     /// True if it would still have them after a power cut.
-    pub(super) has_all_on_disk: bool,
+    pub has_all_on_disk: bool,
     /// True if it has lost writes that no bitmap knows of.
-    pub(super) has_gap: bool,
-    pub(super) epoch: MirrorEpoch,
-    pub(super) is_ahead: bool,
-    pub(super) device: Option<Device>,
+    pub has_gap: bool,
+    pub epoch: MirrorEpoch,
+    pub is_ahead: bool,
+    pub device: Option<Device>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) struct Device {
-    pub(super) state: DeviceState,
+pub struct Device {
+    pub state: DeviceState,
     /// True until its new metadata has met a peer's.
-    pub(super) is_new: bool,
+    pub is_new: bool,
     /// True if it has begun to write without its peer.
-    pub(super) has_diverged: bool,
+    pub has_diverged: bool,
 }
 
 impl Device {
-    pub(super) const NEW: Self = Self {
+    pub const NEW: Self = Self {
         state: DeviceState {
             is_primary: false,
             is_frozen: false,
@@ -39,7 +41,7 @@ impl Device {
 }
 
 impl Replica {
-    pub(super) const fn new(has_all: bool) -> Self {
+    pub const fn new(has_all: bool) -> Self {
         Self {
             has_all,
             has_all_on_disk: has_all,
@@ -50,7 +52,7 @@ impl Replica {
         }
     }
 
-    pub(super) fn inspect(&self) -> CopyState {
+    pub fn inspect(&self) -> CopyState {
         CopyState {
             files: Some(CopyFiles { size: Some(Bytes(1)), epoch: self.epoch, is_ahead: self.is_ahead }),
             device: self.state(),
@@ -58,34 +60,34 @@ impl Replica {
         }
     }
 
-    pub(super) fn state(&self) -> Option<DeviceState> {
+    pub fn state(&self) -> Option<DeviceState> {
         self.device.map(|device| device.state)
     }
 
-    pub(super) fn link(&self) -> Link {
+    pub fn link(&self) -> Link {
         self.state().map_or(Link::Closed, |state| state.link)
     }
 
-    pub(super) fn is_connected(&self) -> bool {
+    pub fn is_connected(&self) -> bool {
         matches!(self.link(), Link::Connected { .. })
     }
 
-    pub(super) fn has_disk(&self, disk: DiskState) -> bool {
+    pub fn has_disk(&self, disk: DiskState) -> bool {
         self.state().is_some_and(|state| state.disk == disk)
     }
 
-    pub(super) fn is_primary(&self) -> bool {
+    pub fn is_primary(&self) -> bool {
         self.state().is_some_and(|state| state.is_primary)
     }
 
-    pub(super) fn change(&mut self, change: impl FnOnce(&mut DeviceState)) {
+    pub fn change(&mut self, change: impl FnOnce(&mut DeviceState)) {
         if let Some(device) = &mut self.device {
             change(&mut device.state);
         }
     }
 
     /// A primary freezes unless it knows that its peer is incomplete (`sanitize_state`).
-    pub(super) fn lose_link(&mut self, link: Link) {
+    pub fn lose_link(&mut self, link: Link) {
         self.change(|state| {
             if let Link::Connected { peer_disk, .. } = state.link {
                 state.is_frozen |=
@@ -95,7 +97,7 @@ impl Replica {
         });
     }
 
-    pub(super) fn serve(&mut self) {
+    pub fn serve(&mut self) {
         let device = self.device.get_or_insert(Device::NEW);
         if device.state.disk != DiskState::Failed {
             device.state =
@@ -105,20 +107,66 @@ impl Replica {
         }
     }
 
-    pub(super) const fn lose_cache(&mut self) {
+    /// Writes the image's cache to its disk.
+    pub fn flush(&mut self) {
+        if self.has_disk(DiskState::Complete) {
+            self.has_all_on_disk = self.has_all;
+        }
+    }
+
+    /// Gives a secondary a new device, unless the present one has only lost its connection.
+    pub fn prepare_to_receive(&mut self, device: Device) {
+        let is_intact = self.link() != Link::Closed && !self.is_ahead && !self.has_disk(DiskState::Failed);
+        if !is_intact {
+            self.device = Some(device);
+            self.is_ahead = false;
+        }
+    }
+
+    pub fn connect(&mut self, epoch: MirrorEpoch) {
+        self.epoch = epoch;
+        self.lose_link(Link::Waiting);
+    }
+
+    /// A write that goes to a lost peer waits until the node notices that.
+    pub fn can_write(&self, peer: &Self) -> bool {
+        let has_peer = self.is_connected() && peer.is_connected();
+        self.state().is_some_and(|state| state.is_primary && !state.is_frozen)
+            && (has_peer || !self.is_connected())
+            && (self.has_disk(DiskState::Complete) || has_peer && peer.has_disk(DiskState::Complete))
+    }
+
+    /// Acknowledges a write. It is synced on this disk, but may be in the peer's cache. Returns true if the writer has seen stale data.
+    pub fn write(&mut self, peer: &mut Self) -> bool {
+        let is_local = self.has_disk(DiskState::Complete);
+        let is_stale = if is_local { !self.has_all } else { !peer.has_all };
+        if is_local {
+            self.has_all_on_disk = self.has_all;
+        } else {
+            self.miss_write();
+        }
+        if self.is_connected() && !peer.has_disk(DiskState::Failed) {
+            peer.has_all_on_disk = false;
+        } else {
+            peer.miss_write();
+        }
+        is_stale
+    }
+
+    pub const fn lose_cache(&mut self) {
         self.has_gap |= self.has_all && !self.has_all_on_disk;
         self.has_all = self.has_all_on_disk;
         self.device = None;
     }
 
-    pub(super) const fn miss_write(&mut self) {
+    pub const fn miss_write(&mut self) {
         self.has_all = false;
         self.has_all_on_disk = false;
     }
 }
 
 /// Tells each of two connected devices the other's state.
-pub(super) fn exchange_states([first, second]: &mut [Replica; 2]) {
+pub fn exchange_states([first, second]: &mut [Replica; 2]) {
     if !first.is_connected() || !second.is_connected() {
         return;
     }
@@ -136,7 +184,7 @@ pub(super) fn exchange_states([first, second]: &mut [Replica; 2]) {
 }
 
 /// Connects two waiting devices (`drbd_sync_handshake`). Returns true if a copy begins.
-pub(super) fn handshake(source: &mut Replica, target: &mut Replica) -> bool {
+pub fn handshake(source: &mut Replica, target: &mut Replica) -> bool {
     let (Some(from), Some(to)) = (source.device, target.device) else { return false };
     // A primary without a disk accepts only a peer with its own identifier (`receive_uuids`).
     let has_no_data =
@@ -160,7 +208,7 @@ pub(super) fn handshake(source: &mut Replica, target: &mut Replica) -> bool {
     is_copied
 }
 
-pub(super) fn finish_copy(source: &mut Replica, target: &mut Replica) {
+pub fn finish_copy(source: &mut Replica, target: &mut Replica) {
     target.has_all = source.has_all && !target.has_gap;
     target.change(|state| state.disk = DiskState::Complete);
     source.is_ahead = false;
