@@ -99,7 +99,7 @@ pub struct Node {
     pub version: String,
     /// Resources that the node has for containers.
     pub capacity: Resources,
-    /// Resources that its allocs have reserved.
+    /// Resources that its allocs have reserved, and those that it keeps for the failover of mirrors.
     pub reserved: Resources,
     /// Current resource use of its allocs; `None` if it isn't measured yet.
     #[serde(default)]

@@ -153,6 +153,8 @@ pub struct CandidateNodes<'a> {
     distant: Vec<usize>,
     /// Nodes that have the image. Among those with equally few replicas, they come first.
     with_image: BTreeSet<NodeId>,
+    /// Room that is kept for these replicas, by position. It is no part of the node's free resources.
+    kept: Option<(usize, Resources)>,
     policy: PlacementPolicy,
 }
 
@@ -196,6 +198,7 @@ impl<'a> CandidateNodes<'a> {
             failing: vec![],
             distant: vec![],
             with_image: BTreeSet::new(),
+            kept: None,
             policy,
         };
         for node in there {
@@ -283,6 +286,13 @@ impl<'a> CandidateNodes<'a> {
         Self { with_image: nodes, ..self }
     }
 
+    /// Lets the replicas use room that is kept for them on a node.
+    #[must_use]
+    pub fn with_room(self, nodes: &[NodeView<'_>], room: Option<(NodeId, Resources)>) -> Self {
+        let position = |node| nodes.binary_search_by_key(&node, |view| view.id).ok();
+        Self { kept: room.and_then(|(node, resources)| Some((position(node)?, resources))), ..self }
+    }
+
     #[must_use]
     pub fn with_policy(self, policy: PlacementPolicy) -> Self {
         Self { policy, ..self }
@@ -293,6 +303,19 @@ impl<'a> CandidateNodes<'a> {
     /// # Errors
     /// No node fits; every node's reason.
     pub fn place(&mut self, nodes: &mut [NodeView<'_>]) -> Result<NodeId, Unplaceable> {
+        let Some((at, kept)) = self.kept else { return self.place_in_free_room(nodes) };
+        let free = nodes[at].free;
+        nodes[at].free = free.plus(kept);
+        let placed = self.place_in_free_room(nodes);
+
+        // The replica takes the kept room first.
+        let taken = free.plus(kept).minus(nodes[at].free);
+        self.kept = Some((at, kept.minus(taken)));
+        nodes[at].free = free.minus(taken.minus(kept));
+        placed
+    }
+
+    fn place_in_free_room(&mut self, nodes: &mut [NodeView<'_>]) -> Result<NodeId, Unplaceable> {
         let wanted = self.request.resources;
         let fits = self.open.iter().copied().filter(|at| nodes[*at].has_room(&self.request));
         let loads = fits.map(|at| (at, load(nodes[at].capacity, nodes[at].free.minus(wanted))));

@@ -126,7 +126,9 @@ fn reason_for_none(view: &View<'_>, id: &VolumeId) -> Option<String> {
     {
         return Some(format!("it can't be copied into a volume with a size: {reason}"));
     }
-    let reason =
-        choose_secondary(cluster, &view.down, (&id.project, &group_of(cluster, id)), &[volume.node]).err()?;
+    let reason = choose_secondary(cluster, &view.down, (&id.project, &group_of(cluster, id)), |node| {
+        node != volume.node
+    })
+    .err()?;
     Some(format!("no node can have its mirror: {reason}"))
 }

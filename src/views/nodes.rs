@@ -1,7 +1,7 @@
 //! Presents machines in API answers.
 
 use mill_api::nodes::{Node, NodeState, RebootForecast};
-use mill_control::leader::reboots;
+use mill_control::leader::{MirrorRoom, reboots};
 use mill_gossip::Liveness;
 use mill_model::Timestamp;
 use mill_model::outage::Reachability;
@@ -33,7 +33,7 @@ pub fn node(view: &View<'_>, node: &mill_fsm::Node) -> Node {
         labels: node.labels.clone(),
         version: facts.version.clone(),
         capacity: facts.capacity,
-        reserved: node.reserved,
+        reserved: node.reserved.plus(MirrorRoom::new(view.cluster, None).on(node.facts.id)),
         used: total(on.iter().map(|alloc| view.used(alloc))),
         allocs: count(on.len()),
     }

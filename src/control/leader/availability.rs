@@ -13,12 +13,14 @@ use mill_model::names::VolumeName;
 use mill_model::spec::{UpdateOrder, is_disposable, pinned_node};
 use mill_model::{
     ImageRef, NodeId, Phase, ProjectName, ProjectSpec, Resources, ServiceSpec, VolumeId, Workload,
+    WorkloadName,
 };
 use mill_scheduler::{CandidateNodes, NodeView, Request, Unplaceable};
 
 pub use self::mirrors::planned as volumes_to_mirror;
+use super::MirrorRoom;
 use super::forecast::forecast;
-use super::placement::{DownNodes, give_back, host_port_clash, replicas, views};
+use super::placement::{DownNodes, give_back, host_port_clash, replicas, views_without};
 
 /// A service that doesn't serve again automatically.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -66,6 +68,9 @@ pub struct Layout<'a> {
     planned: Option<&'a ProjectName>,
     /// The volumes that have a mirror, or are to get one.
     mirrored: BTreeSet<VolumeId>,
+    room: MirrorRoom,
+    /// The services of the planned project that need a secondary, each with the reason for which it would get none.
+    planned_users: BTreeMap<&'a WorkloadName, Option<Unplaceable>>,
 }
 
 struct Placed<'a> {
@@ -94,7 +99,9 @@ impl<'a> Layout<'a> {
             projects.insert(name, placed.collect());
         }
         let mirrored = mirrors::present(cluster);
-        Self { cluster, down, nodes: views(cluster, down), projects, planned: None, mirrored }
+        let room = MirrorRoom::new(cluster, None);
+        let nodes = views_without(cluster, down, &room);
+        Self { cluster, down, nodes, projects, planned: None, mirrored, room, planned_users: BTreeMap::new() }
     }
 
     /// Returns the layout after these steps, as [`Cluster::preview`] makes them. `away` get no new replicas.
@@ -104,6 +111,7 @@ impl<'a> Layout<'a> {
         let own = cluster.allocs.values().filter(|alloc| alloc.workload.project == target.name);
         own.filter(|alloc| alloc.is_live() && !alloc.is_task)
             .for_each(|alloc| give_back(&mut self.nodes, alloc));
+        self.room.give_back(&mut self.nodes, |workload| workload.project == target.name);
 
         let forecasts = forecast(cluster, away, target, steps);
         let mut placed = vec![];
@@ -126,6 +134,7 @@ impl<'a> Layout<'a> {
         self.projects.insert(&target.name, placed);
         self.mirrored.retain(|id| id.project != target.name);
         self.mirrored.extend(mirrors::planned(target));
+        self.plan_secondaries(target);
         Self { planned: Some(&target.name), ..self }
     }
 
@@ -161,7 +170,10 @@ impl<'a> Layout<'a> {
     fn fail(&self, failed: NodeId, has_quorum: bool, losses: &mut Vec<Loss>) {
         let mut views = self.nodes.clone();
         views.retain(|view| view.id != failed);
-        for (project, placed, nodes) in self.owners() {
+        // A mirror takes over after the other replicas were replaced.
+        let mut owners: Vec<_> = self.owners().collect();
+        owners.sort_by_key(|(project, placed, _)| self.has_mirrored_volume(project, placed.spec));
+        for (project, placed, nodes) in owners {
             let spec = placed.spec;
             let elsewhere: Vec<NodeId> = nodes.iter().copied().filter(|node| *node != failed).collect();
             let missing = nodes.len() - elsewhere.len();
@@ -196,6 +208,9 @@ impl<'a> Layout<'a> {
         elsewhere: &[NodeId],
         views: &mut [NodeView<'a>],
     ) -> Result<(), Unplaceable> {
+        if let Some(refusal) = self.planned_users.get(&spec.name).filter(|_| self.planned == Some(project)) {
+            return refusal.clone().map_or(Ok(()), Err);
+        }
         let sidecars = || self.with_sidecars(project, spec).skip(1);
         let needs: Vec<_> =
             sidecars().map(|it| (&it.name, Request::new(&it.container, &it.place, None))).collect();
@@ -204,6 +219,7 @@ impl<'a> Layout<'a> {
         request.resources = needs.iter().map(|(_, it)| it.resources).fold(request.resources, Resources::plus);
         let mut candidates = CandidateNodes::new(views, request, elsewhere.iter().copied())
             .with_policy(self.cluster.settings.placement)
+            .with_room(views, site.map(|site| (site.node, self.room_on(site.node, project, spec))))
             .with_sidecars(views, &needs)
             .without(views, |node| host_port_clash(self.cluster, node, &spec.container));
 

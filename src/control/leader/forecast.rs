@@ -12,7 +12,7 @@ use mill_model::spec::{Place, UpdateOrder};
 use mill_model::{ContainerSpec, NodeId, ProjectSpec, ServiceSpec, Workload, WorkloadName};
 use mill_scheduler::{CandidateNodes, Request, Unplaceable, VolumeSite};
 
-use super::placement::{DownNodes, give_back, replicas, views};
+use super::placement::{DownNodes, give_back, replicas, views_without};
 use super::volume_sites::VolumeSites;
 use super::{handover, replicas_of};
 
@@ -33,14 +33,17 @@ pub fn forecast<'a>(
     steps: impl IntoIterator<Item = &'a Step>,
 ) -> BTreeMap<WorkloadName, Forecast> {
     let steps: BTreeMap<&WorkloadName, &Step> = steps.into_iter().map(|step| (&step.name, step)).collect();
-    let mut nodes = views(cluster, down);
-    let (mut forecasts, mut volumes) = (BTreeMap::new(), VolumeSites::new(cluster));
+    let mut volumes = VolumeSites::for_plan(cluster, target);
+    let mut nodes = views_without(cluster, down, volumes.mirror_room());
+    let mut forecasts = BTreeMap::new();
     for name in in_order(target) {
         let Some(step) = steps.get(&name).copied() else { continue };
         let workload = Workload { project: target.name.clone(), name: name.clone() };
         let there: Vec<NodeId> = there(cluster, &workload, step).collect();
         let Some(asked) = asked(&volumes, down, target, step, there.len()) else { continue };
-        let sites = CandidateNodes::new(&nodes, asked.request, there).with_policy(cluster.settings.placement);
+        let sites = CandidateNodes::new(&nodes, asked.request, there)
+            .with_policy(cluster.settings.placement)
+            .with_room(&nodes, volumes.mirror_room().on_primary(&workload));
         let mut sites = sites.with_sidecars(&nodes, &sidecar_requests(&volumes, target, &name));
         if volumes.can_join_data(&target.name, asked.container) {
             sites = sites.away_from(&nodes, &volumes.nodes_without_data(&nodes, target, asked.container));

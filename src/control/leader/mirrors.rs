@@ -9,12 +9,13 @@ use mill_fsm::{Cluster, Project};
 use mill_model::mirror::MirrorKey;
 use mill_model::names::VolumeName;
 use mill_model::{NodeId, ProjectName, VolumeId};
+use mill_scheduler::NodeMismatch;
 
 use super::fetches::want;
-use super::placement::drains_volumes;
+use super::placement::{coming_spec, drains_volumes};
 use super::standbys::can_take_over;
-use super::transfers::{VolumeGroup, choose_node, group_of, pass_over};
-use super::{Decision, DownNodes, LeaderInput};
+use super::transfers::{VolumeGroup, choose_node_with, describe_refusal, group_of, pass_over};
+use super::{Decision, DownNodes, LeaderInput, mirror_room};
 
 /// Time for which a mirror waits for a secondary that is down or can't work. It covers a reboot. Another node needs a full copy.
 const REPLACE_AFTER: Duration = Duration::from_secs(3 * 60);
@@ -22,16 +23,25 @@ const REPLACE_AFTER: Duration = Duration::from_secs(3 * 60);
 /// The reason for which a node can't have a mirror.
 pub const LACKS_DRBD: &str = "its kernel lacks DRBD or device-mapper";
 
-/// Returns a node for the second copy of some volumes, or each node's reason.
+/// Returns a node for the second copy of some volumes among those that `is_candidate` accepts, or each node's reason.
 pub fn choose_secondary(
     cluster: &Cluster,
     down: &DownNodes,
-    group: (&ProjectName, &VolumeGroup),
-    excluded: &[NodeId],
+    (project, volumes): (&ProjectName, &VolumeGroup),
+    is_candidate: impl Fn(NodeId) -> bool,
 ) -> Result<NodeId, String> {
-    choose_node(cluster, down, group, |node| {
-        pass_over(excluded.contains(&node))
-            .or_else(|| (!cluster.can_mirror(node)).then(|| LACKS_DRBD.to_owned()))
+    let spec = coming_spec(cluster, project);
+    choose_node_with(cluster, down, (project, volumes), &|node| {
+        let veto = pass_over(!is_candidate(node.id))
+            .or_else(|| (!cluster.can_mirror(node.id)).then(|| LACKS_DRBD.to_owned()))
+            .or_else(|| node.unready.map(|it| NodeMismatch::Unready(it).to_string()));
+        veto.map_or(Ok(()), Err)?;
+
+        let Some(spec) = &spec else { return Ok(()) };
+        for user in mirror_room::users_of(cluster, spec, |name| volumes.contains_key(name)) {
+            mirror_room::reserve(node, spec, user).map_err(|it| describe_refusal(&user.name, &it))?;
+        }
+        Ok(())
     })
 }
 
@@ -115,7 +125,9 @@ fn plan_project(
                     .extend((plan != mirror.plan).then(|| MirrorCommand::Plan(mirror.id, plan).into()));
             }
             None if !group.is_empty() && cluster.can_mirror(primary) => {
-                let Ok(secondary) = choose_secondary(cluster, idle, (project, &group), &[primary]) else {
+                let Ok(secondary) =
+                    choose_secondary(cluster, idle, (project, &group), |node| node != primary)
+                else {
                     continue;
                 };
                 plan.secondary = Some(secondary);
@@ -132,9 +144,8 @@ fn plan_project(
 fn belongs_in_mirror(cluster: &Cluster, id: &VolumeId, needed: &BTreeSet<VolumeName>) -> bool {
     let Some(volume) = cluster.volumes.get(id) else { return false };
     if cluster.mirror_of(id).is_some_and(|mirror| mirror.has(id)) {
-        // A volume that nothing mounts, as after `mill down`, keeps its mirror.
-        let is_unused = cluster.volume_users(id).next().is_none() && cluster.volume_holder(id).is_none();
-        return needed.contains(&id.name) || is_unused;
+        // A volume that no service mounts, as after `mill down`, keeps its mirror.
+        return needed.contains(&id.name) || !cluster.is_needed_by_a_service(id);
     }
     // The node finishes a transfer before it forgets the leftover of that.
     let is_settled = !cluster.leftovers.iter().any(|it| it.volume == *id && it.node == volume.node);
@@ -152,7 +163,7 @@ fn secondary_of(
     let cluster = facts.cluster;
     let group = (&mirror.project, volumes);
     let Some(present) = mirror.plan.secondary else {
-        return choose_secondary(cluster, idle, group, &[mirror.pair.primary]).ok();
+        return choose_secondary(cluster, idle, group, |node| node != mirror.pair.primary).ok();
     };
 
     let is_troubled = idle.contains(&present) || mirror.secondary_report.trouble.is_some();
@@ -164,9 +175,12 @@ fn secondary_of(
     let is_working = !idle.contains(&present) && cluster.nodes.get(&present).is_some_and(|node| !node.drains);
     let should_go = drains_volumes(cluster, present)
         || is_failing && facts.now >= replace_at
-        || is_working && choose_node(cluster, idle, group, |node| pass_over(node != present)).is_err();
+        || is_working && choose_secondary(cluster, idle, group, |node| node == present).is_err();
     if !should_go {
         return Some(present);
     }
-    Some(choose_secondary(cluster, idle, group, &[mirror.pair.primary, present]).unwrap_or(present))
+    Some(
+        choose_secondary(cluster, idle, group, |node| node != mirror.pair.primary && node != present)
+            .unwrap_or(present),
+    )
 }

@@ -20,10 +20,10 @@ use mill_scheduler::{
     CandidateNodes, NodeMismatch, NodeUnavailable, NodeView, Request, Unplaceable, VolumeSite,
 };
 
-use super::disks;
 use super::handover::{self, Handover};
 use super::sidecars::Sidecars;
 use super::volume_sites::VolumeSites;
+use super::{MirrorRoom, disks};
 
 /// Nodes that were given up: they get nothing, and what ran there may be started elsewhere.
 pub type DownNodes = BTreeSet<NodeId>;
@@ -97,7 +97,12 @@ impl<'a> PlacementRequest<'a> {
             .or(volume)
             .or_else(|| sidecars.site(volumes));
         let request = Request::new(container, self.runnable.place(), volume);
+        let room = volumes.mirror_room().on_primary(self.workload).map(|(node, room)| {
+            let taken = placed.iter().filter(|it| **it == node);
+            (node, taken.fold(room, |room, _| room.minus(request.resources)))
+        });
         let candidates = CandidateNodes::new(nodes, request, known)
+            .with_room(nodes, room)
             .last(nodes, &avoided)
             .with_policy(cluster.settings.placement)
             .with_sidecars(nodes, &sidecars.needs(volumes))
@@ -445,6 +450,15 @@ fn moves(cluster: &Cluster, alloc: &Alloc) -> bool {
 
 /// All nodes, in the order of their ids.
 pub(super) fn views<'a>(cluster: &'a Cluster, down: &DownNodes) -> Vec<NodeView<'a>> {
+    views_without(cluster, down, &MirrorRoom::new(cluster, None))
+}
+
+/// As [`views`]. `room` doesn't count as free.
+pub(super) fn views_without<'a>(
+    cluster: &'a Cluster,
+    down: &DownNodes,
+    room: &MirrorRoom,
+) -> Vec<NodeView<'a>> {
     let nodes = cluster.nodes.values().map(|node| NodeView {
         id: node.facts.id,
         name: &node.facts.name,
@@ -454,7 +468,7 @@ pub(super) fn views<'a>(cluster: &'a Cluster, down: &DownNodes) -> Vec<NodeView<
             false => unready(node),
         },
         capacity: node.facts.capacity,
-        free: node.free(),
+        free: node.free().minus(room.on(node.facts.id)),
         previews: cluster.previews_on(node.facts.id),
         mounts: &node.facts.offer.mounts,
         free_devices: free_devices(cluster, node),

@@ -14,13 +14,15 @@ use mill_model::limits::{DRAIN_MOVES_MAX, TRANSFERS_MAX, VOLUME_REASON_CHARS_MAX
 use mill_model::names::VolumeName;
 use mill_model::spec::{Place, VolumeUser};
 use mill_model::text::cut;
-use mill_model::{Bytes, ContainerSpec, NodeId, ProjectName, Timestamp, Timings, TransferId, VolumeId};
-use mill_scheduler::{CandidateNodes, NodeView, Request};
+use mill_model::{
+    Bytes, ContainerSpec, NodeId, ProjectName, Timestamp, Timings, TransferId, VolumeId, WorkloadName,
+};
+use mill_scheduler::{CandidateNodes, NodeView, Request, Unplaceable};
 
 use super::fetches::want;
 use super::mirrors::switch_target;
-use super::placement::{DownNodes, coming_spec, drains_volumes, views};
-use super::{Decision, LeaderInput, disks};
+use super::placement::{DownNodes, coming_spec, drains_volumes, views_without};
+use super::{Decision, LeaderInput, MirrorRoom, disks, mirror_room};
 use crate::prefetch::PrefetchState;
 
 /// Volumes of a project that need one node, with their sizes.
@@ -59,10 +61,26 @@ pub fn choose_node(
     (project, volumes): (&ProjectName, &VolumeGroup),
     veto: impl Fn(NodeId) -> Option<String>,
 ) -> Result<NodeId, String> {
-    let mut nodes = views(cluster, down);
+    choose_node_with(cluster, down, (project, volumes), &|node| {
+        let veto = veto(node.id).or_else(|| disks::veto(cluster, (project, volumes), node.id));
+        veto.map_or_else(|| reserve_users(cluster, node, project, volumes), Err)
+    })
+}
+
+/// As [`choose_node`]. `reserve` takes the room that is needed from a node, or gives a reason.
+pub(super) fn choose_node_with(
+    cluster: &Cluster,
+    down: &DownNodes,
+    (project, volumes): (&ProjectName, &VolumeGroup),
+    reserve: &dyn Fn(&mut NodeView<'_>) -> Result<(), String>,
+) -> Result<NodeId, String> {
+    let room = MirrorRoom::new(cluster, None);
+    let mut nodes = views_without(cluster, down, &room);
+    let users = mirror_room::workloads_of(cluster, project, |name| volumes.contains_key(name));
+    room.give_back(&mut nodes, |workload| users.contains(workload));
     for other in cluster
         .active_transfers()
-        .filter(|it| it.changes_node() && (&it.project, &it.volumes) != (project, volumes))
+        .filter(|it| it.changes_node() && !it.is_switch && (&it.project, &it.volumes) != (project, volumes))
     {
         if let Some(node) = nodes.iter_mut().find(|node| node.id == other.to) {
             // A move that doesn't fit fails by itself.
@@ -75,8 +93,7 @@ pub fn choose_node(
     let has_copies = ids_of((project, volumes)).find_map(node_of_copy);
     let (mut fitting, mut reasons) = (vec![], vec![]);
     for node in &mut nodes {
-        let veto = veto(node.id).or_else(|| disks::veto(cluster, (project, volumes), node.id));
-        match veto.map_or_else(|| reserve_users(cluster, node, project, volumes), Err) {
+        match reserve(node) {
             Ok(()) => {
                 fitting.push((Some(node.id) != has_copies, std::cmp::Reverse(node.free.memory), node.id));
             }
@@ -125,13 +142,15 @@ fn reserve_users(
         let place = place_after_restore(cluster, project, user);
         let mut candidates = CandidateNodes::new(only, Request::new(user.container, &place, None), []);
         for _ in 0..user.replicas.max(1) {
-            candidates.place(only).map_err(|refused| {
-                let reasons: Vec<String> = refused.misfits.values().map(ToString::to_string).collect();
-                format!("can't run {}: {}", user.name, reasons.join(", "))
-            })?;
+            candidates.place(only).map_err(|refused| describe_refusal(user.name, &refused))?;
         }
     }
     Ok(())
+}
+
+pub(super) fn describe_refusal(user: &WorkloadName, refused: &Unplaceable) -> String {
+    let reasons: Vec<String> = refused.misfits.values().map(ToString::to_string).collect();
+    format!("can't run {user}: {}", reasons.join(", "))
 }
 
 /// A workload whose directory has lost its node will be pinned to the node that restores it.

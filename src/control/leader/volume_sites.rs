@@ -4,6 +4,7 @@
 //! The first user of a shared volume chooses the node for all of them, and for the users of their other shared volumes. So it
 //! is placed only where each of these could follow.
 
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use mill_fsm::volume::Volume;
@@ -14,17 +15,29 @@ use mill_model::{
 };
 use mill_scheduler::{CandidateNodes, NodeView, Request, VolumeSite, excluded};
 
+use super::MirrorRoom;
+
 /// The nodes of volumes: those of the state, and those that a decision or a forecast has added to it.
 pub(super) struct VolumeSites<'a> {
     cluster: &'a Cluster,
     new: BTreeMap<VolumeId, NodeId>,
     /// The number of cloud volumes that were added to each node.
     new_disks: BTreeMap<NodeId, usize>,
+    mirror_room: OnceCell<MirrorRoom>,
 }
 
 impl<'a> VolumeSites<'a> {
     pub(super) const fn new(cluster: &'a Cluster) -> Self {
-        Self { cluster, new: BTreeMap::new(), new_disks: BTreeMap::new() }
+        Self { cluster, new: BTreeMap::new(), new_disks: BTreeMap::new(), mirror_room: OnceCell::new() }
+    }
+
+    /// The same for a deploy that is only planned.
+    pub(super) fn for_plan(cluster: &'a Cluster, target: &ProjectSpec) -> Self {
+        Self { mirror_room: MirrorRoom::new(cluster, Some(target)).into(), ..Self::new(cluster) }
+    }
+
+    pub(super) fn mirror_room(&self) -> &MirrorRoom {
+        self.mirror_room.get_or_init(|| MirrorRoom::new(self.cluster, None))
     }
 
     pub(super) const fn cluster(&self) -> &'a Cluster {

@@ -158,12 +158,18 @@ impl Cluster {
     }
 
     /// Returns a volume outside of a mirror that its users need on the same node. It prevents a failover.
+    ///
+    /// A directory doesn't count. Only tasks and exempt services can have one, and they wait for its node.
     pub fn unmirrored_neighbour(&self, mirror: &Mirror) -> Option<VolumeId> {
         let tied = self.tied_volumes(&mirror.volume_ids().next()?);
         let mut others = tied.iter().map(|name| VolumeId::new(&mirror.project, name));
         others.find(|id| {
             let is_apart = |node| Some(node) != mirror.pair.secondary && self.nodes.contains_key(&node);
-            !mirror.has(id) && self.volumes.get(id).is_some_and(|it| !it.is_deleted && is_apart(it.node))
+            !mirror.has(id)
+                && self
+                    .volumes
+                    .get(id)
+                    .is_some_and(|it| !it.is_deleted && it.directory.is_none() && is_apart(it.node))
         })
     }
 

@@ -25,6 +25,16 @@ impl Cluster {
         names
     }
 
+    /// Returns true if a service of the present config needs a volume on its node.
+    pub fn is_needed_by_a_service(&self, id: &VolumeId) -> bool {
+        let Some(project) = self.projects.get(&id.project) else { return false };
+        let together = self.volumes_used_together(id);
+        let mut mounts = project.services.values().flat_map(|it| it.spec.container.persistent_volumes());
+        let owner = self.volumes.get(id).and_then(|volume| volume.owner.as_ref());
+        mounts.any(|mount| together.contains(&mount.name))
+            || owner.is_some_and(|owner| project.services.contains_key(&owner.service))
+    }
+
     /// Returns the size for a workload's new volume that has none in its config. With one, it gets its mirror without a restart.
     pub fn size_for_mirror(&self, workload: &Workload, path: &str) -> Option<Bytes> {
         let spec = match self.active_deploy(&workload.project) {

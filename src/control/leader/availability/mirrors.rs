@@ -1,14 +1,16 @@
 //! Judges whether mirrors let services leave a node that has failed.
 
-use std::collections::BTreeSet;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 
 use mill_fsm::Cluster;
 use mill_model::names::VolumeName;
 use mill_model::spec::is_disposable;
-use mill_model::{NodeId, ProjectName, ProjectSpec, ServiceSpec, VolumeId, Workload};
-use mill_scheduler::VolumeSite;
+use mill_model::{NodeId, ProjectName, ProjectSpec, Resources, ServiceSpec, VolumeId, Workload};
+use mill_scheduler::{Unplaceable, VolumeSite};
 
 use super::{Layout, Obstacle};
+use crate::leader::mirror_room;
 
 /// Lists the volumes that have a mirror, or need one.
 pub(super) fn present(cluster: &Cluster) -> BTreeSet<VolumeId> {
@@ -43,6 +45,70 @@ pub fn planned(target: &ProjectSpec) -> Vec<VolumeId> {
 impl<'a> Layout<'a> {
     pub(super) fn is_mirrored(&self, project: &ProjectName, name: &VolumeName) -> bool {
         self.mirrored.contains(&VolumeId::new(project, name))
+    }
+
+    pub(super) fn has_mirrored_volume(&self, project: &ProjectName, spec: &ServiceSpec) -> bool {
+        spec.container.persistent_volumes().any(|mount| self.is_mirrored(project, &mount.name))
+    }
+
+    /// Returns the room that a secondary keeps for a service and its sidecars.
+    pub(super) fn room_on(&self, node: NodeId, project: &ProjectName, owner: &'a ServiceSpec) -> Resources {
+        let workload = |spec: &ServiceSpec| Workload { project: project.clone(), name: spec.name.clone() };
+        let all =
+            self.with_sidecars(project, owner).map(|spec| self.room.on_secondary(&workload(spec), node));
+        all.fold(Resources::default(), Resources::plus)
+    }
+
+    /// Takes the room that the secondaries of a planned project will keep. Its replicas must have their nodes.
+    pub(super) fn plan_secondaries(&mut self, target: &'a ProjectSpec) {
+        let needs_mirror = |spec: &ServiceSpec| {
+            let mut anonymous = spec.container.options.anonymous_volumes.iter();
+            self.has_mirrored_volume(&target.name, spec)
+                || spec.replicas <= 1 && !spec.per_node && anonymous.any(|it| !spec.is_disposable(&it.path))
+        };
+        let mut groups: BTreeMap<_, Vec<&ServiceSpec>> = BTreeMap::new();
+        for user in mirror_room::required_users(target, needs_mirror) {
+            let owner = user.container.network_owner().and_then(|name| target.service(name)).unwrap_or(user);
+            let placed =
+                self.projects.get(&target.name).into_iter().flatten().find(|it| it.spec.name == owner.name);
+            let Some(primary) = placed.and_then(|placed| placed.nodes.as_ref()?.first()) else { continue };
+            let secondary = self.present_site(&target.name, owner).map(|site| site.node);
+            groups.entry((Reverse(secondary), *primary)).or_default().push(user);
+        }
+
+        for ((Reverse(present), primary), users) in groups {
+            let refusal = self.take_secondary(target, &users, primary, present).err();
+            self.planned_users.extend(users.iter().map(|user| (&user.name, refusal.clone())));
+        }
+    }
+
+    /// Prefers the present secondary, and then the node with the most free memory, as the leader does.
+    fn take_secondary(
+        &mut self,
+        target: &ProjectSpec,
+        users: &[&ServiceSpec],
+        primary: NodeId,
+        present: Option<NodeId>,
+    ) -> Result<(), Unplaceable> {
+        let cluster = self.cluster;
+        let mut candidates: Vec<_> =
+            self.nodes.iter_mut().filter(|node| node.id != primary && cluster.can_mirror(node.id)).collect();
+        candidates.sort_by_key(|node| (Some(node.id) != present, Reverse(node.free.memory)));
+
+        let mut refusal = Unplaceable { misfits: BTreeMap::new() };
+        for node in candidates {
+            let mut after = node.clone();
+            // A drained secondary keeps its mirror until another node has it.
+            after.unready.take_if(|_| Some(node.id) == present);
+            match users.iter().try_for_each(|user| mirror_room::reserve(&mut after, target, user)) {
+                Ok(()) => {
+                    node.free = after.free;
+                    return Ok(());
+                }
+                Err(refused) => refusal.misfits.extend(refused.misfits),
+            }
+        }
+        Err(refusal)
     }
 
     /// Returns the reason for which a volume that needs a mirror stays on its node. `name` is `None` for one that doesn't exist yet.
@@ -91,11 +157,12 @@ impl<'a> Layout<'a> {
 
     /// Returns the node to which a service goes with its mirror.
     pub(super) fn secondary_site(&self, project: &ProjectName, spec: &ServiceSpec) -> Option<VolumeSite<'a>> {
-        let cluster = self.cluster;
         // The leader chooses another node if a deploy needs that.
-        if self.planned == Some(project) {
-            return None;
-        }
+        self.present_site(project, spec).filter(|_| self.planned != Some(project))
+    }
+
+    fn present_site(&self, project: &ProjectName, spec: &ServiceSpec) -> Option<VolumeSite<'a>> {
+        let cluster = self.cluster;
         let anonymous = cluster.anonymous_volumes(project).filter(|(.., owner)| owner.service == spec.name);
         let mut ids = cluster
             .volumes_of(project, &spec.container)
