@@ -10,7 +10,7 @@ pub(crate) const MIRROR_STUCK: Advice = Advice::mend(
 );
 
 /// The second copy of a volume, which gets every write before that is acknowledged.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MirrorStatus {
     /// `None` if no node has the copy yet.
     pub node: Option<NodeName>,
@@ -20,4 +20,13 @@ pub struct MirrorStatus {
     pub copied_percent: Option<u8>,
     /// Says why the copy makes no progress, and what to do.
     pub problem: Option<String>,
+    /// The node that will have the copy instead, as during a drain.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moving_to: Option<NodeName>,
+    /// Reason for which the copy stays on a drained node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stays_because: Option<String>,
+    /// The node that keeps an older copy until this one is in sync.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replaces: Option<NodeName>,
 }

@@ -226,6 +226,8 @@ pub enum WarningCode {
     UnencryptedMirror,
     /// A volume's mirror isn't in sync, and the deploy doesn't wait for it.
     MirrorPending,
+    /// A volume has one copy until it is copied to its first mirror, which happens after the deploy.
+    FirstMirror,
     /// Another project has a volume of the same `name`. Docker would share it.
     VolumeNotShared,
     /// A kind that this version doesn't know.

@@ -163,8 +163,15 @@ impl Cluster {
                     if let Some((id, _)) = outdated {
                         self.mark_as_outdated(id);
                     }
-                    let size = wanted.size.or_else(|| self.size_for_mirror(&alloc.workload, &wanted.path));
-                    (self.unused_volume_id(&alloc.workload, &wanted.path)?, self.created(alloc.node, size)?)
+                    let mirrored_size = self.size_for_mirror(&alloc.workload, &wanted.path);
+                    // A seeded volume is to get files that only this node has.
+                    let awaits_mirror =
+                        mirrored_size.is_some() && !is_seeded && self.can_await_mirror(alloc.node);
+                    let volume = self.created(alloc.node, wanted.size.or(mirrored_size))?;
+                    (
+                        self.unused_volume_id(&alloc.workload, &wanted.path)?,
+                        Volume { awaits_mirror, ..volume },
+                    )
                 }
             };
             let mount =

@@ -57,7 +57,8 @@ use mill_model::spec::defaults::{FIXED_RESOURCES, RESERVATION};
 ///     Origins of data. Deploys that renew anonymous volumes, or name their backups. Pulls before a deploy.
 ///     Records of adoptions. Outdated volumes and epochs. Copies of registry images. Domains. Availability. Disposable volumes.
 ///     Moves within a node. The pauses of backups. Mirrors.
-pub const LEVEL: u32 = 28;
+/// 29. Mirrors that gain, lose and enlarge volumes while they stay in sync. Former copies. New volumes that wait for their mirror.
+pub const LEVEL: u32 = 29;
 
 /// The first at which a node may say what it is known by in the mesh.
 pub const MESH_KEYS: u32 = 4;
@@ -314,6 +315,9 @@ pub const BACKUP_PAUSES: u32 = 28;
 
 /// The first level at which volumes have mirrors.
 pub const MIRRORS: u32 = 28;
+
+/// The first level at which a mirror changes without leaving its sync, and keeps the copy of a replaced secondary.
+pub const MIRROR_CHANGES: u32 = 29;
 
 /// The first level at which the state records purges.
 pub const PURGE_RECORDS: u32 = 28;

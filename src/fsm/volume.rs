@@ -61,6 +61,8 @@ pub struct Volume {
     pub copied_from: Option<ProjectName>,
     /// The creation of the earlier volume whose data a revert or a restore has brought back.
     pub data_created_at: Option<Timestamp>,
+    /// True from the creation of a volume that needs a mirror until the leader lets its first container start. It has no data yet.
+    pub awaits_mirror: bool,
 }
 
 impl Volume {

@@ -6,9 +6,10 @@ use mill_control::leader::disks::is_away;
 use mill_control::leader::mirrors::{LACKS_DRBD, choose_secondary};
 use mill_control::leader::transfers::group_of;
 use mill_fsm::Cluster;
-use mill_fsm::mirror::{Mirror, MirrorPhase};
+use mill_fsm::mirror::{Growth, GrowthPhase, Mirror, MirrorPhase, OldCopy};
 use mill_fsm::transfer::TransferState;
-use mill_model::VolumeId;
+use mill_model::limits::VOLUME_NEARLY_FULL_PERCENT;
+use mill_model::{NodeId, VolumeId};
 
 use crate::View;
 use crate::warnings::Warning;
@@ -21,29 +22,52 @@ pub const INSTALL_DRBD: &str =
 pub fn status(view: &View<'_>, id: &VolumeId) -> Option<MirrorStatus> {
     let cluster = view.cluster;
     let Some(mirror) = cluster.mirror_of(id).filter(|mirror| mirror.has(id)) else {
-        let problem = || reason_for_none(view, id);
-        let status = || MirrorStatus { node: None, in_sync: false, copied_percent: None, problem: problem() };
+        let status = || MirrorStatus { problem: reason_for_none(view, id), ..MirrorStatus::default() };
         return cluster.volumes_to_mirror(&id.project).contains(&id.name).then(status);
     };
     let problem = problem(view, mirror, id);
+    let successor = successor(view, mirror, id);
     Some(MirrorStatus {
         node: mirror.pair.secondary.map(|node| view.node_name(node)),
         in_sync: mirror.is_in_sync() && problem.is_none(),
         copied_percent: mirror.primary_report.copied_percent.filter(|_| !mirror.is_in_sync()),
         problem,
+        moving_to: successor.clone().and_then(Result::ok).map(|node| view.node_name(node)),
+        stays_because: successor.and_then(Result::err),
+        replaces: mirror.former.map(|copy| view.node_name(copy.node)),
     })
+}
+
+/// Returns the node that replaces a secondary, or the reason for which none does. `None` if the secondary needn't go.
+fn successor(view: &View<'_>, mirror: &Mirror, id: &VolumeId) -> Option<Result<NodeId, String>> {
+    let cluster = view.cluster;
+    let present = mirror.pair.secondary?;
+    let planned = mirror.plan.secondary.filter(|node| *node != present);
+    if planned.is_none() && !cluster.nodes.get(&present)?.drains_volumes() {
+        return None;
+    }
+    if is_away(cluster, &view.down, mirror.pair.primary) {
+        return Some(Err(format!("{} is down", cluster.volumes.get(id)?.node_name)));
+    }
+    let choose = || {
+        choose_secondary(cluster, &view.down, (&id.project, &group_of(cluster, id)), |node| {
+            !mirror.pair.has(node)
+        })
+    };
+    Some(planned.map_or_else(choose, Ok))
 }
 
 /// Returns the advice for a service that waits for a volume, if a person could fail over to its mirror.
 pub fn failover_hint(cluster: &Cluster, id: &VolumeId) -> Option<String> {
     let mirror = cluster.mirror_of(id).filter(|mirror| mirror.has(id))?;
-    let node = &cluster.nodes.get(&mirror.pair.secondary?)?.facts.name;
+    let name = |node| cluster.nodes.get(&node).map(|node| &node.facts.name);
     if mirror.is_in_sync() {
-        return Some(format!("its mirror on {node} takes over automatically"));
+        return Some(format!("its mirror on {} takes over automatically", name(mirror.pair.secondary?)?));
     }
+    let OldCopy { node, complete_at } = mirror.old_copy()?;
     Some(format!(
-        "`mill volume failover {id}` starts it on the copy on {node}, from {} or earlier",
-        mirror.copy_complete_at?
+        "`mill volume failover {id}` starts it on the copy on {}, from {complete_at} or earlier",
+        name(node)?
     ))
 }
 
@@ -62,10 +86,26 @@ pub fn salvage_hint(cluster: &Cluster, id: &VolumeId) -> Option<String> {
 pub(crate) fn warnings(view: &View<'_>) -> Vec<Warning> {
     let warning = |mirror: &Mirror| {
         let id = mirror.volume_ids().next()?;
-        let detail = format!(": {id}: {}", obstacle(view, mirror, &id)?);
-        Some(Warning::new(Alarm::Mirror, &id, detail).in_project(&id.project))
+        let (id, trouble) = match obstacle(view, mirror, &id) {
+            Some(obstacle) => (id, obstacle),
+            None => refused_growth(view, mirror)?,
+        };
+        Some(Warning::new(Alarm::Mirror, &id, format!(": {id}: {trouble}")).in_project(&id.project))
     };
     view.cluster.mirrors.values().filter_map(warning).collect()
+}
+
+/// Finds a volume that can't grow on its secondary. The mirror is still in sync.
+fn refused_growth(view: &View<'_>, mirror: &Mirror) -> Option<(VolumeId, String)> {
+    let secondary = view.node_name(mirror.pair.secondary?);
+    mirror.volumes.iter().find_map(|(name, volume)| {
+        let Growth { size, phase: GrowthPhase::Refused(reason) } = volume.growth.as_ref()? else { return None };
+        let trouble = format!(
+            "its mirror on {secondary} can't grow to {size}: {reason}. Free some space there, or `mill drain {secondary}`. When the volume is \
+             {VOLUME_NEARLY_FULL_PERCENT}% full, it grows without its mirror"
+        );
+        Some((VolumeId::new(&mirror.project, name), trouble))
+    })
 }
 
 fn problem(view: &View<'_>, mirror: &Mirror, id: &VolumeId) -> Option<String> {

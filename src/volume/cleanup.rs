@@ -130,9 +130,9 @@ fn leftover_operations(context: &Context<'_>, leftover: &Leftover) -> Vec<Storag
         return vec![StorageOperation::DiscardIncoming(stamp)];
     }
     let discard = StorageOperation::Discard(leftover.stamp);
-    // After a move, the same data is on the volume's new node.
-    let Some(volume) = context.cluster.volumes.get(&leftover.volume).filter(|it| it.node == leftover.node)
-    else {
+    // After a move, the same data is on the volume's new node. A new volume replaces none that had data.
+    let volume = context.cluster.volumes.get(&leftover.volume);
+    let Some(volume) = volume.filter(|it| it.node == leftover.node && !it.awaits_mirror) else {
         return vec![discard];
     };
     let successor = volume.copied_at.unwrap_or_default();

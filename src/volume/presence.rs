@@ -6,9 +6,11 @@ use mill_fsm::DataCommand;
 use mill_fsm::level::PRESENCE;
 use mill_fsm::presence::{Presence, PresenceReport};
 use mill_fsm::volume::Volume;
+use mill_model::limits::MIRROR_SIZE_MIN;
 use mill_model::volume::Inspection;
 use mill_model::{Bytes, Timestamp, VolumeId};
 
+use crate::cleanup::due_leftover;
 use crate::context::Context;
 use crate::machine::Activity;
 use crate::operation::{Operation, OperationError, Reply, StorageOperation};
@@ -47,7 +49,10 @@ pub(crate) fn due_activity(context: &Context<'_>, id: &VolumeId, volume: &Volume
         return None;
     }
     if volume.presence == Presence::New && volume.directory.is_none() {
-        return cluster.volume_users(id).next().map(|_| Activity::Create(volume.stamp()));
+        // The copy of an earlier volume of this name would be set aside.
+        let is_due = cluster.volume_users(id).next().is_some()
+            && !(volume.awaits_mirror && due_leftover(context, id).is_some());
+        return is_due.then(|| Activity::Create(volume.stamp()));
     }
     Some(Activity::Check(volume.stamp()))
 }
@@ -55,7 +60,10 @@ pub(crate) fn due_activity(context: &Context<'_>, id: &VolumeId, volume: &Volume
 /// Returns the size that the state has given to a volume because it will be mirrored.
 fn size_for_mirror(context: &Context<'_>, id: &VolumeId) -> Option<Bytes> {
     let cluster = context.cluster;
-    cluster.volumes.get(id)?.size?;
+    let volume = cluster.volumes.get(id).filter(|volume| volume.size.is_some())?;
+    if volume.awaits_mirror {
+        return Some(MIRROR_SIZE_MIN);
+    }
     cluster.volume_users(id).find_map(|(user, mount)| cluster.size_for_mirror(&user.workload, &mount.path))
 }
 

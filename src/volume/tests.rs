@@ -30,6 +30,7 @@ fn volume(created_at: u64) -> Volume {
         created_at: Timestamp(created_at),
         is_deleted: false,
         is_stamped: true,
+        awaits_mirror: false,
         copied_at: None,
         clean_task: None,
         copied_from: None,

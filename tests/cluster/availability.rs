@@ -172,12 +172,14 @@ volumes: {data: {}, wal: {}}";
         fs::write(nodes[home].fakes.volumes.directories(&id)[0].join("row"), "kept").unwrap();
 
         root.write("compose.yaml", &format!("{HIGH}{services}"));
-        let plan = root.expect("up --yes", Exit::Ok).await;
+        let plan = root.expect("deploy --detach --yes", Exit::Ok).await;
+        assert!(plan.contains("notes/data has one copy"), "{plan}");
         assert!(plan.contains("notes/data is copied into a volume of 2G"), "{plan}");
-        until("a mirror is planned", async || {
+        until("both volumes are planned to be mirrored", async || {
             pass(secs(1)).await;
             let cluster = nodes[0].cluster();
-            cluster.mirror_of(&id).filter(|it| it.plan.volumes.len() == 2).map(drop).ok_or_else(String::new)
+            let planned: usize = cluster.mirrors.values().map(|mirror| mirror.plan.volumes.len()).sum();
+            (planned == 2).then_some(()).ok_or_else(|| format!("{:?}", cluster.mirrors))
         })
         .await;
         assert_eq!(nodes[0].cluster().transfers.len(), 1);

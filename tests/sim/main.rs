@@ -197,6 +197,7 @@ fn take(stories: &[SimRun], next: &AtomicU64) -> Option<SimRun> {
 mod tests {
     use super::*;
     use crate::world::data::SkippedStep;
+    use crate::world::mirrors::operations::Operation;
 
     fn printed(print: impl Fn(&mut Vec<u8>) -> std::io::Result<()>) -> String {
         let mut out = vec![];
@@ -254,6 +255,22 @@ mod tests {
                 world.play_until(|world| !world.wild).err().filter(|it| it.starts_with(complaint))
             });
             assert!(failure.is_some(), "{step:?} isn't caught");
+        }
+    }
+
+    /// A cluster at the level before keeps the earlier rules, which give the second copy up.
+    #[test]
+    fn operation_that_leaves_the_sync_is_caught() {
+        for operation in [Operation::AddVolume, Operation::Grow, Operation::Resize, Operation::Drain] {
+            let failure = (0..40).find_map(|seed| {
+                let mut world = SimRun::mirrored(seed).begin(Log::off());
+                world.level = mill_fsm::level::MIRROR_CHANGES - 1;
+                let operator = world.operator.as_mut().unwrap();
+                operator.rounds = [operation].into();
+                operator.fault_percent = 0;
+                world.play().err().filter(|it| it.starts_with("P20"))
+            });
+            assert!(failure.is_some(), "{operation:?} isn't caught");
         }
     }
 

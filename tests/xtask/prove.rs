@@ -17,10 +17,11 @@ use crate::tally::{Outcome, Tally, counted, whole};
 use crate::workspace::{Profile, SELECTION, Workspace, host};
 
 /// The simulation of `cargo prove`: its first seeds, and those that once found a bug.
-const SHORT_SIMULATION: [&str; 4] = ["--seeds", "20", "--clusters", "20"];
+const SHORT_SIMULATION: [&str; 6] = ["--seeds", "20", "--clusters", "20", "--mirrors", "20"];
 
 /// The seeds that CI adds. A change that breaks something shows within the first hundreds.
-const LONGER_SIMULATION: [&str; 6] = ["--from", "20", "--seeds", "480", "--clusters", "140"];
+const LONGER_SIMULATION: [&str; 8] =
+    ["--from", "20", "--seeds", "480", "--clusters", "140", "--mirrors", "140"];
 
 /// Scenarios that depend on the kernel. They run once more on Debian's, with control groups of version 2 alone.
 const ON_DEBIANS_KERNEL: [&str; 7] = [

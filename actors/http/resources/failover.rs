@@ -125,7 +125,8 @@ async fn confirm_mirror(
     let copies: Vec<MirrorCopy> =
         mirror.volume_ids().map(|id| cluster.mirror_copy(mirror, id, mirror.pair.primary)).collect();
     for copy in copies {
-        if volumes.inspect_copy(&copy).await?.files.is_some_and(|files| files.epoch < epoch) {
+        let files = volumes.inspect_copy(&copy).await?.files;
+        if files.is_some_and(|files| mirror.epoch_of_mark(&copy.volume.name, files.epoch) < epoch) {
             volumes.close_copy(&copy, Some(epoch)).await?;
         }
     }
@@ -147,7 +148,9 @@ fn check_mirror(view: &View<'_>, id: &VolumeId, mirror: &Mirror) -> Answer<Failo
             format!("`mill volume move {id}` loses no data"),
         );
     }
-    let Some(to) = mirror.pair.secondary.filter(|_| mirror.has_usable_copy()) else {
+    let old_copy = mirror.old_copy();
+    let Some(to) = (if mirror.is_in_sync() { mirror.pair.secondary } else { old_copy.map(|it| it.node) })
+    else {
         let hint = salvage_hint(cluster, id).unwrap_or_else(|| {
             format!("start {home} again. If its disk is lost: `mill remove {home}`, then `mill volume restore {id}`")
         });
@@ -157,7 +160,7 @@ fn check_mirror(view: &View<'_>, id: &VolumeId, mirror: &Mirror) -> Answer<Failo
     if view.down.contains(&to) {
         return refuse(format!("its mirror is on {node}, which is down"), format!("start {node} again"));
     }
-    let Some(synced_at) = mirror.copy_complete_at.filter(|_| !mirror.is_in_sync()) else {
+    let Some(synced_at) = old_copy.map(|it| it.complete_at) else {
         return refuse(
             format!("{node} takes over automatically"),
             "wait half a minute, and check `mill status`".to_owned(),

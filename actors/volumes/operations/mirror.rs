@@ -35,6 +35,9 @@ pub(super) async fn execute(volumes: &dyn Volumes, operation: MirrorOperation) -
         MirrorOperation::Compare(ids) => {
             run_all(ids.iter().map(|id| volumes.compare_copy(id)).collect()).await
         }
+        MirrorOperation::Reserve(copy) => volumes.reserve_copy(copy).await,
+        MirrorOperation::Resize(copy) => volumes.resize_copy(copy).await,
+        MirrorOperation::Expand(id) => volumes.expand_copy(id).await,
         MirrorOperation::Release(ids) => {
             run_all(ids.iter().map(|id| volumes.release_copy(id)).collect()).await
         }

@@ -8,6 +8,7 @@ pub mod requirements;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use mill_fsm::mirror::mirrored_by;
 use mill_fsm::{Cluster, Step};
 use mill_model::names::VolumeName;
 use mill_model::spec::{UpdateOrder, is_disposable, pinned_node};
@@ -17,7 +18,6 @@ use mill_model::{
 };
 use mill_scheduler::{CandidateNodes, NodeView, Request, Unplaceable};
 
-pub use self::mirrors::planned as volumes_to_mirror;
 use super::MirrorRoom;
 use super::forecast::forecast;
 use super::placement::{DownNodes, give_back, host_port_clash, replicas, views_without};
@@ -133,7 +133,7 @@ impl<'a> Layout<'a> {
         }
         self.projects.insert(&target.name, placed);
         self.mirrored.retain(|id| id.project != target.name);
-        self.mirrored.extend(mirrors::planned(target));
+        self.mirrored.extend(mirrored_by(target));
         self.plan_secondaries(target);
         Self { planned: Some(&target.name), ..self }
     }

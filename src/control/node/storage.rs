@@ -12,7 +12,7 @@ pub fn local_volumes(assignment: &Assignment) -> impl Iterator<Item = VolumeId> 
     mounts.map(|mount| VolumeId::new(&assignment.workload.project, &mount.name))
 }
 
-/// Returns true once the node's state shows that all of those volumes are created.
+/// Returns true once the node's state shows that all of those volumes are created, and have the mirrors that they wait for.
 ///
 /// That state may be behind the leader's order. It may also be ahead: after a failover, the old node has the alloc until the order
 /// to stop arrives.
@@ -21,6 +21,7 @@ pub fn are_created(cluster: &Cluster, assignment: &Assignment) -> bool {
         cluster.volumes.get(&id).is_some_and(|volume| {
             volume.stamp() == assignment.stamps.get(&id.name).copied()
                 && volume.presence != Presence::New
+                && !volume.awaits_mirror
                 && !volume.is_deleted
         })
     })

@@ -14,7 +14,7 @@
 
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use mill_model::volume::reservable;
@@ -249,12 +249,35 @@ impl Image {
             files::replace(&self.growth_mark, &[before.0.to_string().as_bytes()])
                 .map_err(system("write", &self.growth_mark))?;
         }
-        reserve(&self.file, size).inspect_err(|_| {
-            let cut = File::options().write(true).open(&self.file).and_then(|file| file.set_len(before.0));
-            if cut.is_ok() && !was_marked {
+        self.lengthen(size).inspect_err(|_| {
+            if !was_marked && self.length().is_ok_and(|length| length == before) {
                 let _ = std::fs::remove_file(&self.growth_mark);
             }
         })
+    }
+
+    /// Reserves space for a longer file, or leaves its length as it is.
+    pub(super) fn lengthen(&self, size: Bytes) -> Result<(), VolumeError> {
+        let before = self.length()?;
+        if size <= before {
+            return Ok(());
+        }
+        reserve(&self.file, size).inspect_err(|_| {
+            let _ = File::options().write(true).open(&self.file).and_then(|file| file.set_len(before.0));
+        })?;
+        files::sync(&self.file).map_err(system("write", &self.file))
+    }
+
+    /// Leaves that mark if the file system is smaller than the file. A mirror's two nodes lengthen their files without one.
+    pub(super) fn mark_if_longer(&self) -> Result<(), VolumeError> {
+        let (size, block) = file_system_size(&self.file).map_err(system("read", &self.file))?;
+        // resize2fs leaves out a last block group that is too short for its own tables. A group has eight blocks for each byte of one.
+        let rest_max = block * block;
+        if self.grows() || size.0.saturating_add(rest_max) >= self.length()?.0 {
+            return Ok(());
+        }
+        files::replace(&self.growth_mark, &[size.0.to_string().as_bytes()])
+            .map_err(system("write", &self.growth_mark))
     }
 
     /// The kernel does this only for a caller with `CAP_SYS_RESOURCE` (`ext4_resize_begin` in fs/ext4/resize.c).
@@ -353,6 +376,23 @@ impl Image {
         let device = std::fs::read_link(format!("/sys/dev/block/{major}:{minor}"))?;
         Ok(device.file_name().unwrap_or_default().into())
     }
+}
+
+/// Returns the size of the ext4 in a file, and that of its blocks (`struct ext4_super_block` in fs/ext4/ext4.h).
+fn file_system_size(path: &Path) -> io::Result<(Bytes, u64)> {
+    const SUPERBLOCK_AT: u64 = 1024;
+    const BLOCKS_LOW_AT: u64 = 0x4;
+    const BLOCK_SHIFT_AT: u64 = 0x18;
+    const BLOCKS_HIGH_AT: u64 = 0x150;
+
+    let file = File::open(path)?;
+    let field = |offset: u64| {
+        let mut bytes = [0; 4];
+        file.read_exact_at(&mut bytes, SUPERBLOCK_AT + offset).map(|()| u32::from_le_bytes(bytes))
+    };
+    let block = 1024_u64 << field(BLOCK_SHIFT_AT)?.min(6);
+    let blocks = u64::from(field(BLOCKS_HIGH_AT)?) << 32 | u64::from(field(BLOCKS_LOW_AT)?);
+    Ok((Bytes(blocks.saturating_mul(block)), block))
 }
 
 fn create_file(path: &Path) -> Result<File, VolumeError> {

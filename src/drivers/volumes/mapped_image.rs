@@ -171,6 +171,13 @@ impl MappedImage {
         self.mapper.replace_table(&self.name, &Table { sectors: sectors_of(backing.file())?, ..table })
     }
 
+    /// Gives the device the present size of the one below it.
+    pub(super) fn take_size_of(&self, backing: &File) -> io::Result<()> {
+        let _lock = self.lock()?;
+        let table = self.mapper.table(&self.name)?;
+        self.mapper.replace_table(&self.name, &Table { sectors: sectors_of(backing)?, ..table })
+    }
+
     /// Creates the device of a snapshot, which saves overwritten data in `changes`. It shows the live data, and must not be read,
     /// until [`Self::take_snapshot`]. Fails with [`io::ErrorKind::ResourceBusy`] while an earlier snapshot is in use.
     pub(super) fn create_snapshot(&self, changes: &LoopDevice) -> io::Result<OpenDevice> {

@@ -1,4 +1,4 @@
-//! Gives up the volumes that a config declares disposable, after their node is lost.
+//! Gives up volumes after their node is lost: those that a config declares disposable, and new ones that have no data.
 
 use std::collections::BTreeMap;
 
@@ -16,6 +16,9 @@ impl Cluster {
         let Some((volume, project)) = self.volumes.get(id).zip(self.projects.get(&id.project)) else {
             return false;
         };
+        if volume.awaits_mirror {
+            return !volume.is_deleted;
+        }
         let present = project.spec();
         let coming = self.open_deploys(&id.project).map(|deploy| deploy.target.as_ref());
         let is_local = volume.disk.is_none() && volume.directory.is_none() && !volume.is_deleted;
@@ -40,18 +43,16 @@ impl Cluster {
         }
 
         self.fence_users(&lost.into_values().collect::<Vec<_>>())?;
-        for id in ids {
-            self.drop_standby(id);
-            if let Some(old) = self.volumes.remove(id) {
-                let stamp = old.stamp();
-                self.leave_over(Leftover {
-                    volume: id.clone(),
-                    node: old.node,
-                    stamp,
-                    kind: LeftoverKind::Copy,
-                });
-            }
-        }
+        ids.iter().for_each(|id| self.discard_volume(id));
         Ok(CommandOutput::Plain)
+    }
+
+    pub(super) fn discard_volume(&mut self, id: &VolumeId) {
+        self.drop_standby(id);
+        self.unmirror(id);
+        if let Some(old) = self.volumes.remove(id) {
+            let stamp = old.stamp();
+            self.leave_over(Leftover { volume: id.clone(), node: old.node, stamp, kind: LeftoverKind::Copy });
+        }
     }
 }

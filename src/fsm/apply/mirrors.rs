@@ -9,9 +9,10 @@ use mill_model::{Bytes, NodeId, ProjectName, VolumeId};
 
 use crate::cluster::Cluster;
 use crate::command::{ApplyResult, CommandOutput};
+use crate::level::MIRROR_CHANGES;
 use crate::mirror::{
     Mirror, MirrorCommand, MirrorPhase, MirrorPlan, MirrorReport, MirrorRequest, MirrorStep, MirroredVolume,
-    Pair,
+    OldCopy, Pair,
 };
 use crate::presence::Presence;
 use crate::rejected::{DataRefusal, Rejected};
@@ -41,6 +42,14 @@ impl Cluster {
                 let volume = self.volumes.get_mut(&id).filter(|it| it.size.is_some_and(|old| old < size));
                 volume.ok_or(DataRefusal::Overtaken)?.size = Some(size);
             }
+            MirrorCommand::AdvanceGrowth { volume, node, growth } => {
+                self.advance_growth(&volume, node, growth)?;
+            }
+            MirrorCommand::Merge { into, from } => self.merge_mirrors(into, from)?,
+            MirrorCommand::Shrink { id, epoch } => self.shrink_mirror(id, epoch)?,
+            MirrorCommand::EndWait(id) => {
+                self.volumes.get_mut(&id).ok_or(DataRefusal::Overtaken)?.awaits_mirror = false;
+            }
         }
         Ok(CommandOutput::Plain)
     }
@@ -52,33 +61,40 @@ impl Cluster {
         let is_unchanged = |(id, size): (VolumeId, &Option<Bytes>)| {
             self.volumes.get(&id).is_some_and(|volume| volume.size == *size)
         };
-        let fits = mirror.pair.secondary == Some(transfer.to)
-            && transfer.volumes.keys().eq(mirror.volumes.keys())
+        let former = mirror.former.map(|copy| copy.node);
+        let has_copy = mirror.pair.secondary == Some(transfer.to);
+        let has_usable_copy =
+            has_copy && mirror.is_in_sync() || mirror.old_copy().is_some_and(|copy| copy.node == transfer.to);
+        let fits = transfer.volumes.keys().eq(mirror.volumes.keys())
             && transfer.volume_ids().zip(transfer.volumes.values()).all(is_unchanged);
         let is_lost = |volume: &Volume| volume.is_missing() || !self.nodes.contains_key(&volume.node);
         let is_only_copy = mirror.has_usable_copy() && self.volumes.get(&id).is_some_and(is_lost);
         match transfer.kind {
-            TransferKind::Move { .. } if fits => Ok(true),
-            TransferKind::Failover { from }
-                if fits && from == mirror.pair.primary && mirror.has_usable_copy() =>
-            {
+            TransferKind::Move { .. } if fits && has_copy => Ok(true),
+            TransferKind::Failover { from } if fits && from == mirror.pair.primary && has_usable_copy => {
                 Ok(true)
             }
             _ if is_only_copy => Err(DataRefusal::OnlyMirror(id)),
-            _ if [mirror.pair.secondary, mirror.plan.secondary].contains(&Some(transfer.to)) => {
+            _ if [mirror.pair.secondary, mirror.plan.secondary, former].contains(&Some(transfer.to)) => {
                 Err(DataRefusal::MirrorInTheWay(id))
             }
             _ => Ok(false),
         }
     }
 
-    /// Makes the secondary's copies the volumes at a person's request. The old data may have newer writes, so it is set aside.
+    /// Makes another node's copies the volumes at a person's request. The primary and the secondary may have newer writes, so their
+    /// data is set aside.
     pub(super) fn force_promotion(&mut self, transfer: Transfer) -> Result<(), Rejected> {
         let mirror = transfer.volume_ids().find_map(|id| self.mirror_of(&id).cloned());
         let mut mirror = mirror.ok_or(DataRefusal::Overtaken)?;
         for id in mirror.volume_ids() {
-            self.leave_copy(id, mirror.pair.primary, LeftoverKind::Diverged);
+            let nodes = [mirror.pair.primary].into_iter().chain(mirror.pair.secondary);
+            for node in nodes.filter(|node| *node != transfer.to) {
+                self.leave_copy(id.clone(), node, LeftoverKind::Diverged);
+            }
         }
+        mirror.former.take_if(|copy| copy.node == transfer.to);
+        self.drop_former_copy(&mut mirror);
         mirror.pair = Pair {
             primary: transfer.to,
             primary_epoch: MirrorEpoch::default(),
@@ -97,15 +113,15 @@ impl Cluster {
     pub(super) fn unmirror(&mut self, id: &VolumeId) {
         let Some(mut mirror) = self.mirror_of(id).cloned() else { return };
         mirror.plan.volumes.remove(&id.name);
-        if mirror.volumes.remove(&id.name).is_some()
-            && let Some(secondary) = mirror.pair.secondary
-        {
+        if mirror.volumes.remove(&id.name).is_some() {
             let is_lost = |volume: &Volume| volume.is_missing() || !self.nodes.contains_key(&volume.node);
             // The last copy stays even if it was being overwritten. It may be complete, or a person may salvage it.
             let is_needed =
                 mirror.pair.phase == MirrorPhase::Ahead || self.volumes.get(id).is_some_and(is_lost);
             let kind = if is_needed { LeftoverKind::Diverged } else { LeftoverKind::Copy };
-            self.leave_copy(id.clone(), secondary, kind);
+            for node in mirror.pair.secondary.into_iter().chain(mirror.former.map(|copy| copy.node)) {
+                self.leave_copy(id.clone(), node, kind);
+            }
         }
         self.put_mirror(mirror);
     }
@@ -114,6 +130,7 @@ impl Cluster {
     pub(super) fn remove_from_mirrors(&mut self, node: NodeId) {
         for (_, mut mirror) in self.mirrors.clone() {
             mirror.plan.secondary.take_if(|planned| *planned == node);
+            mirror.former.take_if(|copy| copy.node == node);
             if mirror.pair.secondary == Some(node) {
                 mirror.pair = mirror.pair.without_secondary();
                 mirror.copy_complete_at = None;
@@ -128,7 +145,7 @@ impl Cluster {
         }
     }
 
-    fn known_mirror(&self, id: MirrorId) -> Result<Mirror, DataRefusal> {
+    pub(super) fn known_mirror(&self, id: MirrorId) -> Result<Mirror, DataRefusal> {
         self.mirrors.get(&id).cloned().ok_or(DataRefusal::Overtaken)
     }
 
@@ -150,6 +167,7 @@ impl Cluster {
             volumes: BTreeMap::new(),
             plan: MirrorPlan::default(),
             copy_complete_at: None,
+            former: None,
             unprotected_since: self.time,
             primary_report: MirrorReport::default(),
             secondary_report: MirrorReport::default(),
@@ -197,7 +215,8 @@ impl Cluster {
             MirrorStep::Start => mirror.copy_complete_at = None,
             MirrorStep::Ahead => mirror.copy_complete_at = Some(self.time),
             MirrorStep::Promote => self.follow_primary(&mut mirror)?,
-            MirrorStep::Ready | MirrorStep::InSync | MirrorStep::Leave => {}
+            MirrorStep::InSync => self.drop_former_copy(&mut mirror),
+            MirrorStep::Ready | MirrorStep::Leave => {}
         }
         // The users of a switch run again until the secondary has caught up.
         if let Some(switch) = self.switch_of(&mirror).filter(|_| !mirror.is_in_sync()).cloned() {
@@ -214,29 +233,54 @@ impl Cluster {
 
     /// Must not fail: the primary's writes wait for this entry.
     fn apply_plan(&mut self, mirror: &mut Mirror, sizes: &BTreeMap<VolumeName, Bytes>) {
-        let has_new_secondary = mirror.plan.secondary != mirror.pair.secondary;
-        let dropped =
-            mirror.volume_ids().filter(|id| has_new_secondary || !mirror.plan.volumes.contains(&id.name));
-        for (id, secondary) in dropped.filter_map(|id| Some((id, mirror.pair.secondary?))) {
-            self.leave_copy(id, secondary, LeftoverKind::Copy);
+        for id in mirror.volume_ids().filter(|id| !mirror.plan.volumes.contains(&id.name)) {
+            for node in mirror.pair.secondary.into_iter().chain(mirror.former.map(|copy| copy.node)) {
+                self.leave_copy(id.clone(), node, LeftoverKind::Copy);
+            }
         }
-        if has_new_secondary {
-            mirror.pair.secondary = mirror.plan.secondary;
-            mirror.copy_complete_at = None;
-            self.note_new_secondary(mirror);
+        mirror.volumes.retain(|name, _| mirror.plan.volumes.contains(name));
+        if mirror.plan.secondary != mirror.pair.secondary {
+            self.replace_secondary(mirror);
         }
 
-        mirror.volumes.retain(|name, _| mirror.plan.volumes.contains(name));
-        for (name, found) in sizes.iter().filter(|(name, _)| mirror.plan.volumes.contains(*name)) {
+        let planned = mirror.plan.volumes.clone();
+        for (name, found) in sizes.iter().filter(|(name, _)| planned.contains(*name)) {
             let id = VolumeId::new(&mirror.project, name);
             let size = self.volumes.get(&id).and_then(|volume| volume.size).unwrap_or_default().max(*found);
             if let Some(mirrored) = mirror.volumes.get_mut(name) {
                 mirrored.size = size;
             } else if let Some(port) = self.free_mirror_port(mirror) {
                 self.drop_standby(&id);
-                mirror.volumes.insert(name.clone(), MirroredVolume { port, size });
+                self.drop_former_copy(mirror);
+                mirror
+                    .volumes
+                    .insert(name.clone(), MirroredVolume { port, size, growth: None, renumbering: None });
                 mirror.copy_complete_at = None;
             }
+        }
+    }
+
+    /// The old secondary keeps a usable copy. If the new one is the former one, its copy counts again.
+    fn replace_secondary(&mut self, mirror: &mut Mirror) {
+        let returning = mirror.former.take_if(|copy| Some(copy.node) == mirror.plan.secondary);
+        match (mirror.pair.secondary, mirror.copy_complete_at) {
+            (Some(node), Some(complete_at)) if self.level >= MIRROR_CHANGES => {
+                self.drop_former_copy(mirror);
+                mirror.former = Some(OldCopy { node, complete_at });
+            }
+            (Some(node), _) => {
+                mirror.volume_ids().for_each(|id| self.leave_copy(id, node, LeftoverKind::Copy));
+            }
+            (None, _) => {}
+        }
+        mirror.pair.secondary = mirror.plan.secondary;
+        mirror.copy_complete_at = returning.map(|copy| copy.complete_at);
+        self.note_new_secondary(mirror);
+    }
+
+    fn drop_former_copy(&mut self, mirror: &mut Mirror) {
+        if let Some(copy) = mirror.former.take() {
+            mirror.volume_ids().for_each(|id| self.leave_copy(id, copy.node, LeftoverKind::Copy));
         }
     }
 
@@ -253,6 +297,7 @@ impl Cluster {
             is_concerned.then_some(if transfer.is_switch { done } else { TransferState::Cancelled { at } })
         });
 
+        self.discard_new_neighbours(mirror)?;
         for id in &ids {
             let users: Vec<_> = self.volume_users(id).map(|(user, _)| user.clone()).collect();
             self.fence_users(&users)?;
@@ -275,6 +320,19 @@ impl Cluster {
         Ok(())
     }
 
+    /// The users of a mirror that has taken over create their new volumes again, on their new node.
+    fn discard_new_neighbours(&mut self, mirror: &Mirror) -> Result<(), Rejected> {
+        let tied = mirror.volume_ids().take(1).flat_map(|id| self.tied_volumes(&id));
+        let mut ids: Vec<VolumeId> = tied.map(|name| VolumeId::new(&mirror.project, &name)).collect();
+        ids.retain(|id| !mirror.has(id) && self.volumes.get(id).is_some_and(|volume| volume.awaits_mirror));
+        for id in &ids {
+            let users: Vec<_> = self.volume_users(id).map(|(user, _)| user.clone()).collect();
+            self.fence_users(&users)?;
+            self.discard_volume(id);
+        }
+        Ok(())
+    }
+
     fn note_new_secondary(&self, mirror: &mut Mirror) {
         mirror.unprotected_since = self.time;
         mirror.secondary_report = MirrorReport::default();
@@ -285,13 +343,16 @@ impl Cluster {
         MIRROR_PORTS.into_iter().find(|port| all().all(|volume| volume.port != *port))
     }
 
-    fn leave_copy(&mut self, volume: VolumeId, node: NodeId, kind: LeftoverKind) {
+    pub(super) fn leave_copy(&mut self, volume: VolumeId, node: NodeId, kind: LeftoverKind) {
         let stamp = self.volumes.get(&volume).and_then(Volume::stamp);
         self.leave_over(Leftover { volume, node, stamp, kind });
     }
 
     /// Forgets a mirror that has no volumes, and gets none.
-    fn put_mirror(&mut self, mirror: Mirror) {
+    pub(super) fn put_mirror(&mut self, mut mirror: Mirror) {
+        if !mirror.is_in_sync() {
+            mirror.volumes.values_mut().for_each(|volume| volume.growth = None);
+        }
         if mirror.volumes.is_empty() && mirror.plan.volumes.is_empty() {
             self.mirrors.remove(&mirror.id);
         } else {

@@ -16,6 +16,7 @@ mod images;
 mod join_uses;
 mod keys;
 mod maintenance;
+mod mirror_changes;
 mod mirrors;
 mod nodes;
 mod origins;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use mill_model::limits::MIRROR_SIZE_MIN;
 use mill_model::{Bytes, ContainerSpec, NodeId, NodeName, ProjectSpec, VolumeId, limits};
 
 use crate::backup::BackupStatus;
@@ -88,8 +89,10 @@ impl Cluster {
                 Some(known) => Volume { size: known.size.and(known.size.max(mount.size())), ..known.clone() },
                 None => {
                     let disk = mount.cloud.then(|| self.new_disk(new.node)).transpose()?;
-                    let size = mount.size().or_else(|| self.size_for_mirror(&new.workload, &mount.path));
-                    Volume { disk, ..self.created(new.node, size)? }
+                    let is_mirrored = self.is_to_be_mirrored(&new.workload, mount);
+                    let size = mount.size().or(is_mirrored.then_some(MIRROR_SIZE_MIN));
+                    let awaits_mirror = is_mirrored && !mount.cloud && self.can_await_mirror(new.node);
+                    Volume { disk, awaits_mirror, ..self.created(new.node, size)? }
                 }
             };
             self.volumes.insert(id, volume);
@@ -124,6 +127,7 @@ impl Cluster {
             clean_task: None,
             copied_from: None,
             data_created_at: None,
+            awaits_mirror: false,
             owner: None,
             directory: None,
             standby: None,

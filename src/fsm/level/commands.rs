@@ -10,8 +10,8 @@ use super::{
     BACKUP_SETS, BUILDERS, CERTIFICATE_SOURCES, CHOICES, CLEAN_TASKS, COMMITS, CONTAINER_IPV6,
     CONTAINER_NETWORK, DATA_ORIGINS, DELETIONS, DEPLOY_BACKUPS, DNS_PROVIDERS, DOCKER_LIFECYCLE, DOMAINS,
     GRANTS, HOST_OWNERS, JOIN_USES, KEPT_SECRETS, LINK_TARGETS, LOCAL_MOVES, LOG_RETENTION, LOST_TASKS,
-    MAINTENANCE, MESH_KEYS, MIRRORS, MONITORING, NODE_TIMEOUT, OLDEST, ORIGINS, OWNERSHIP, PRESENCE,
-    PREVIEWS, PRIVILEGES, PROJECT_CHANGES, PROJECT_PATTERNS, PROJECT_ROLLBACKS, PROXIES, PULLS,
+    MAINTENANCE, MESH_KEYS, MIRROR_CHANGES, MIRRORS, MONITORING, NODE_TIMEOUT, OLDEST, ORIGINS, OWNERSHIP,
+    PRESENCE, PREVIEWS, PRIVILEGES, PROJECT_CHANGES, PROJECT_PATTERNS, PROJECT_ROLLBACKS, PROXIES, PULLS,
     PUSHED_IMAGES, REBALANCE, REGISTRY_COPIES, REMOTE_VOLUMES, REMOVALS, RENEWALS, RESTORED_MACHINES,
     REVOCATIONS, ROTATED_KEYS, ROUTES, RUN_ACTIONS, RUN_STATES, SEALED_CA_KEY, SECRET_UPDATES,
     SHARED_VOLUMES, SHIPPING, STANDBYS, STATELESS_DRAINS, TRANSFERS, TRIALS, VOLUMES, highest,
@@ -19,6 +19,7 @@ use super::{
 use crate::alloc::StopReason;
 use crate::command::Command;
 use crate::deploy::{DeployKind, StepReason};
+use crate::mirror::MirrorCommand;
 use crate::presence::Presence;
 use crate::{DataCommand, NewDeploy};
 
@@ -162,6 +163,12 @@ impl DataCommand {
             Self::ReportPresence(report) if report.presence == Presence::Outdated => RESTORED_MACHINES,
             Self::ReportPresence(_) => PRESENCE,
             Self::Standby(..) => STANDBYS,
+            Self::Mirror(
+                MirrorCommand::Merge { .. }
+                | MirrorCommand::Shrink { .. }
+                | MirrorCommand::AdvanceGrowth { .. }
+                | MirrorCommand::EndWait(_),
+            ) => MIRROR_CHANGES,
             Self::Mirror(_) => MIRRORS,
             Self::BeginTransfer(new) if new.from() == Some(new.to) => LOCAL_MOVES,
             Self::BeginTransfer(new) if !new.origins.is_empty() => DATA_ORIGINS,

@@ -6,11 +6,14 @@
 //!
 //! # Why
 //! - **One mirror has all of a project's mirrored volumes on a node,** so they fail over together.
+//! - **A further volume first gets a mirror of its own.** The two are merged when both are in sync, so the others never wait for it.
+//! - **A replaced secondary keeps its copy** until its successor is in sync.
 //! - **The leader only plans.** The primary applies the plan when it next continues alone, because only it knows that its own copy
 //!   is complete.
 //! - **A planned switch is a [`Transfer`] that copies nothing.** Its users are stopped as for a move, and then the secondary takes
 //!   over as after a failure.
 
+mod growth;
 mod pair;
 mod required;
 
@@ -20,9 +23,12 @@ use mill_model::mirror::{MirrorCopy, MirrorEpoch, MirrorId, MirrorKey};
 use mill_model::names::VolumeName;
 use mill_model::{Bytes, NodeId, ProjectName, Timestamp, VolumeId};
 
+pub use growth::{Growth, GrowthPhase};
 pub use pair::{MirrorPhase, MirrorStep, Pair};
+pub use required::mirrored_by;
 
 use crate::cluster::Cluster;
+use crate::level::MIRROR_CHANGES;
 use crate::transfer::Transfer;
 use crate::volume::Volume;
 
@@ -36,17 +42,37 @@ pub struct Mirror {
     pub plan: MirrorPlan,
     /// The last time at which the secondary had every write, while it has no more. `None` if its copy is unusable.
     pub copy_complete_at: Option<Timestamp>,
+    /// The copy of an earlier secondary, until the present one is in sync.
+    pub former: Option<OldCopy>,
     /// The time at which the secondary was chosen, or has fallen behind.
     pub unprotected_since: Timestamp,
     pub primary_report: MirrorReport,
     pub secondary_report: MirrorReport,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MirroredVolume {
     pub port: u16,
     /// The size that both images get.
     pub size: Bytes,
+    pub growth: Option<Growth>,
+    pub renumbering: Option<Renumbering>,
+}
+
+/// A merge begins a new epoch, so that earlier requests are refused, but keeps the connections. The epochs from `first` on that the
+/// nodes have written beside the volume then stand for `last`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Renumbering {
+    pub first: MirrorEpoch,
+    pub last: MirrorEpoch,
+}
+
+/// A copy of all volumes of a mirror that lacks the later writes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct OldCopy {
+    pub node: NodeId,
+    /// The last time at which it had every write.
+    pub complete_at: Timestamp,
 }
 
 /// The volumes and the secondary that a mirror should have.
@@ -82,6 +108,24 @@ pub enum MirrorCommand {
     },
     /// Enlarges a volume whose config has no size.
     Grow(VolumeId, Bytes),
+    /// Records a node's part in enlarging a volume while the mirror stays in sync.
+    AdvanceGrowth {
+        volume: VolumeId,
+        node: NodeId,
+        growth: Growth,
+    },
+    /// Makes one mirror of two that are in sync between the same nodes.
+    Merge {
+        into: MirrorId,
+        from: MirrorId,
+    },
+    /// Takes out the volumes that the plan lacks, while the others stay in sync. The primary has found its copy complete.
+    Shrink {
+        id: MirrorId,
+        epoch: MirrorEpoch,
+    },
+    /// Lets the first container of a new volume start.
+    EndWait(VolumeId),
 }
 
 /// A node's request for a step.
@@ -119,9 +163,34 @@ impl Mirror {
         self.pair.phase == MirrorPhase::InSync
     }
 
-    /// Returns true if a person could start the volumes' users on the secondary's copy.
+    /// Returns true if the volumes' users could start on another node's copy, perhaps only at a person's request.
     pub fn has_usable_copy(&self) -> bool {
-        self.is_in_sync() || self.copy_complete_at.is_some()
+        self.is_in_sync() || self.old_copy().is_some()
+    }
+
+    /// Returns the newest copy to which a person could fail over. `None` while the mirror is in sync.
+    pub fn old_copy(&self) -> Option<OldCopy> {
+        let own = self.pair.secondary.zip(self.copy_complete_at);
+        let own = own.map(|(node, complete_at)| OldCopy { node, complete_at });
+        own.or(self.former).filter(|_| !self.is_in_sync())
+    }
+
+    /// Returns the epoch for which one that is written beside a volume stands.
+    pub fn epoch_of_mark(&self, name: &VolumeName, mark: MirrorEpoch) -> MirrorEpoch {
+        let renumbering = self.volumes.get(name).and_then(|volume| volume.renumbering);
+        renumbering.filter(|it| mark >= it.first).map_or(mark, |it| it.last.max(mark))
+    }
+
+    /// Returns true if the plan lacks some of its volumes.
+    pub fn is_to_shrink(&self) -> bool {
+        self.volumes.keys().any(|name| !self.plan.volumes.contains(name))
+    }
+
+    /// Returns true if it is in sync, and its plan asks for nothing else.
+    pub fn is_settled(&self) -> bool {
+        self.is_in_sync()
+            && self.plan.secondary == self.pair.secondary
+            && self.plan.volumes.iter().eq(self.volumes.keys())
     }
 }
 
@@ -134,7 +203,10 @@ impl Cluster {
     /// Describes a node's copy of a volume. A planned one has no port and no size yet.
     pub fn mirror_copy(&self, mirror: &Mirror, volume: VolumeId, node: NodeId) -> MirrorCopy {
         let mirrored = mirror.volumes.get(&volume.name);
+        let is_first_epoch = mirror.pair.epoch == MirrorEpoch(mirror.id.0).next();
+        let is_new = is_first_epoch && self.volumes.get(&volume).is_some_and(|it| it.awaits_mirror);
         MirrorCopy {
+            new_in: is_new.then_some(mirror.id),
             stamp: self.volumes.get(&volume).and_then(Volume::stamp),
             node,
             size: mirrored.map(|it| it.size).unwrap_or_default(),
@@ -147,29 +219,52 @@ impl Cluster {
         self.nodes.get(&node).is_some_and(|node| node.facts.offer.mirrors)
     }
 
-    /// Returns true if the primary has to apply a new plan or a new size.
+    /// Returns true if the primary has to disconnect, in order to apply a new plan or a new size.
     pub fn mirror_needs_change(&self, mirror: &Mirror) -> bool {
-        let has_grown = |(id, mirrored): (VolumeId, &MirroredVolume)| {
-            self.volumes.get(&id).is_some_and(|volume| volume.size > Some(mirrored.size))
+        if mirror.plan.secondary != mirror.pair.secondary || mirror.planned_ids().next().is_some() {
+            return true;
+        }
+        if self.level >= MIRROR_CHANGES && mirror.is_in_sync() {
+            let mut growths = mirror.volumes.values().filter_map(|volume| volume.growth.as_ref());
+            return growths.any(|growth| growth.phase == GrowthPhase::Alone);
+        }
+        mirror.is_to_shrink() || mirror.volume_ids().any(|id| self.coming_size(mirror, &id).is_some())
+    }
+
+    /// Returns the size to which a mirrored volume has yet to grow.
+    pub fn coming_size(&self, mirror: &Mirror, id: &VolumeId) -> Option<Bytes> {
+        let present = mirror.volumes.get(&id.name)?.size;
+        self.volumes.get(id)?.size.filter(|size| *size > present)
+    }
+
+    /// Returns true if [`MirrorCommand::Merge`] would succeed.
+    pub fn can_merge(&self, into: &Mirror, from: &Mirror) -> bool {
+        let nodes = |mirror: &Mirror| (mirror.pair.primary, mirror.pair.secondary);
+        let is_ready = |mirror: &Mirror| {
+            mirror.is_settled()
+                && !self.mirror_needs_change(mirror)
+                && mirror.volume_ids().all(|id| self.transfer_of(&id).is_none())
         };
-        mirror.plan.secondary != mirror.pair.secondary
-            || !mirror.plan.volumes.iter().eq(mirror.volumes.keys())
-            || mirror.volume_ids().zip(mirror.volumes.values()).any(has_grown)
+        into.id != from.id
+            && into.project == from.project
+            && nodes(into) == nodes(from)
+            && is_ready(into)
+            && is_ready(from)
     }
 
     /// Returns a volume outside of a mirror that its users need on the same node. It prevents a failover.
     ///
-    /// A directory doesn't count. Only tasks and exempt services can have one, and they wait for its node.
+    /// A directory doesn't count. Only tasks and exempt services can have one, and they wait for its node. Nor does a new
+    /// volume without data, which is created again.
     pub fn unmirrored_neighbour(&self, mirror: &Mirror) -> Option<VolumeId> {
         let tied = self.tied_volumes(&mirror.volume_ids().next()?);
         let mut others = tied.iter().map(|name| VolumeId::new(&mirror.project, name));
         others.find(|id| {
             let is_apart = |node| Some(node) != mirror.pair.secondary && self.nodes.contains_key(&node);
             !mirror.has(id)
-                && self
-                    .volumes
-                    .get(id)
-                    .is_some_and(|it| !it.is_deleted && it.directory.is_none() && is_apart(it.node))
+                && self.volumes.get(id).is_some_and(|it| {
+                    !it.is_deleted && it.directory.is_none() && !it.awaits_mirror && is_apart(it.node)
+                })
         })
     }
 

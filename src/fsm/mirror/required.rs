@@ -4,10 +4,31 @@ use std::collections::BTreeSet;
 
 use mill_model::limits::MIRROR_SIZE_MIN;
 use mill_model::names::VolumeName;
-use mill_model::spec::is_disposable;
-use mill_model::{Bytes, ProjectName, ServiceSpec, VolumeId, Workload};
+use mill_model::spec::{VolumeMount, is_disposable};
+use mill_model::{Bytes, NodeId, ProjectName, ProjectSpec, ServiceSpec, VolumeId, Workload};
 
 use crate::cluster::Cluster;
+use crate::level::MIRROR_CHANGES;
+
+/// Lists the named volumes that get a mirror when a config is deployed.
+pub fn mirrored_by(target: &ProjectSpec) -> Vec<VolumeId> {
+    let is_required = |spec: &ServiceSpec| {
+        let owner = spec.container.network_owner().and_then(|name| target.service(name));
+        spec.requires_high_availability() || owner.is_some_and(ServiceSpec::requires_high_availability)
+    };
+    let mut ids = vec![];
+    for group in target.volume_groups() {
+        let required = group.iter().filter(|user| target.service(user.name).is_some_and(is_required));
+        let mut mounts = required.flat_map(|user| user.container.persistent_volumes());
+        if mounts.any(|mount| !mount.cloud && !is_disposable(target.services.iter(), &mount.name)) {
+            let all = group.iter().flat_map(|user| user.container.persistent_volumes());
+            ids.extend(
+                all.filter(|mount| !mount.cloud).map(|mount| VolumeId::new(&target.name, &mount.name)),
+            );
+        }
+    }
+    ids
+}
 
 impl Cluster {
     /// Returns the existing volumes of a project that need a mirror, with those that need the same node.
@@ -44,6 +65,18 @@ impl Cluster {
         let is_anonymous = spec.container.options.anonymous_volumes.iter().any(|it| it.path == path);
         let is_kept = !spec.is_disposable(path) && (!is_anonymous || has_one_replica(spec));
         (spec.requires_high_availability() && is_kept).then_some(MIRROR_SIZE_MIN)
+    }
+
+    /// Returns true if a workload's new named volume needs a mirror, perhaps because of another of its users.
+    pub(crate) fn is_to_be_mirrored(&self, workload: &Workload, mount: &VolumeMount) -> bool {
+        let by_config = |spec: &ProjectSpec| mirrored_by(spec).iter().any(|id| id.name == mount.name);
+        self.size_for_mirror(workload, &mount.path).is_some()
+            || self.level >= MIRROR_CHANGES
+                && self.active_deploy(&workload.project).is_some_and(|deploy| by_config(&deploy.target))
+    }
+
+    pub(crate) fn can_await_mirror(&self, node: NodeId) -> bool {
+        self.level >= MIRROR_CHANGES && self.can_mirror(node)
     }
 
     fn highly_available_volumes(&self, name: &ProjectName) -> Vec<VolumeId> {

@@ -12,8 +12,8 @@ use pb::volume_mirror_command::Command as Kind;
 use super::Wire;
 use super::read::{Malformed, required, text, time};
 use crate::mirror::{
-    Mirror, MirrorCommand, MirrorPhase, MirrorPlan, MirrorReport, MirrorRequest, MirrorStep, MirroredVolume,
-    Pair,
+    Growth, GrowthPhase, Mirror, MirrorCommand, MirrorPhase, MirrorPlan, MirrorReport, MirrorRequest,
+    MirrorStep, MirroredVolume, OldCopy, Pair, Renumbering,
 };
 
 impl Wire for Mirror {
@@ -21,9 +21,7 @@ impl Wire for Mirror {
 
     fn wire(&self) -> pb::VolumeMirror {
         let mut volumes = BTreeMap::new();
-        for (name, MirroredVolume { port, size }) in &self.volumes {
-            volumes.insert(name.to_string(), pb::MirroredVolume { port: (*port).into(), size_bytes: size.0 });
-        }
+        volumes.extend(self.volumes.iter().map(|(name, volume)| (name.to_string(), volume.wire())));
         pb::VolumeMirror {
             id: self.id.0,
             project: self.project.to_string(),
@@ -36,6 +34,9 @@ impl Wire for Mirror {
             volumes,
             plan: Some(self.plan.wire()),
             copy_complete_at_ms: self.copy_complete_at.map(|at| at.0),
+            former: self
+                .former
+                .map(|it| pb::OldMirrorCopy { node: it.node.0, complete_at_ms: it.complete_at.0 }),
             unprotected_since_ms: self.unprotected_since.0,
             primary_report: Some(self.primary_report.wire()),
             secondary_report: Some(self.secondary_report.wire()),
@@ -45,9 +46,8 @@ impl Wire for Mirror {
 
 pub(super) fn read(message: pb::VolumeMirror) -> Result<(MirrorId, Mirror), Malformed> {
     let mut volumes = BTreeMap::new();
-    for (name, volume) in &message.volumes {
-        let port = u16::try_from(volume.port).map_err(|_| "port of a mirror")?;
-        volumes.insert(text(name, "volume")?, MirroredVolume { port, size: Bytes(volume.size_bytes) });
+    for (name, volume) in message.volumes {
+        volumes.insert(text(&name, "volume")?, mirrored_volume(volume)?);
     }
     let mirror = Mirror {
         id: MirrorId(message.id),
@@ -63,11 +63,71 @@ pub(super) fn read(message: pb::VolumeMirror) -> Result<(MirrorId, Mirror), Malf
         volumes,
         plan: plan(message.plan)?,
         copy_complete_at: message.copy_complete_at_ms.map(time),
+        former: message
+            .former
+            .map(|it| OldCopy { node: NodeId(it.node), complete_at: time(it.complete_at_ms) }),
         unprotected_since: time(message.unprotected_since_ms),
         primary_report: report(message.primary_report)?,
         secondary_report: report(message.secondary_report)?,
     };
     Ok((mirror.id, mirror))
+}
+
+impl Wire for MirroredVolume {
+    type Message = pb::MirroredVolume;
+
+    fn wire(&self) -> pb::MirroredVolume {
+        pb::MirroredVolume {
+            port: self.port.into(),
+            size_bytes: self.size.0,
+            growth: self.growth.as_ref().map(Wire::wire),
+            renumbering: self
+                .renumbering
+                .map(|it| pb::MirrorRenumbering { first: it.first.0, last: it.last.0 }),
+        }
+    }
+}
+
+fn mirrored_volume(message: pb::MirroredVolume) -> Result<MirroredVolume, Malformed> {
+    let renumbering = message
+        .renumbering
+        .map(|it| Renumbering { first: MirrorEpoch(it.first), last: MirrorEpoch(it.last) });
+    Ok(MirroredVolume {
+        port: u16::try_from(message.port).map_err(|_| "port of a mirror")?,
+        size: Bytes(message.size_bytes),
+        growth: message.growth.map(growth).transpose()?,
+        renumbering,
+    })
+}
+
+impl Wire for Growth {
+    type Message = pb::MirrorGrowth;
+
+    fn wire(&self) -> pb::MirrorGrowth {
+        use pb::mirror_growth::Phase;
+
+        let (phase, reason) = match &self.phase {
+            GrowthPhase::Reserved => (Phase::Reserved, ""),
+            GrowthPhase::Refused(reason) => (Phase::Refused, reason.as_str()),
+            GrowthPhase::Resized => (Phase::Resized, ""),
+            GrowthPhase::Done => (Phase::Done, ""),
+            GrowthPhase::Alone => (Phase::Alone, ""),
+        };
+        pb::MirrorGrowth { size_bytes: self.size.0, phase: phase.into(), reason: reason.to_owned() }
+    }
+}
+
+fn growth(message: pb::MirrorGrowth) -> Result<Growth, Malformed> {
+    use pb::mirror_growth::Phase;
+
+    let phase = match Phase::try_from(message.phase).map_err(|_| "phase of a volume's growth")? {
+        Phase::Reserved => GrowthPhase::Reserved,
+        Phase::Refused => GrowthPhase::Refused(message.reason),
+        Phase::Resized => GrowthPhase::Resized,
+        Phase::Done => GrowthPhase::Done,
+        Phase::Alone => GrowthPhase::Alone,
+    };
+    Ok(Growth { size: Bytes(message.size_bytes), phase })
 }
 
 impl Wire for MirrorCommand {
@@ -89,6 +149,14 @@ impl Wire for MirrorCommand {
             Self::Grow(volume, size) => {
                 Kind::Grow(pb::GrowMirroredVolume { volume: volume.to_string(), size_bytes: size.0 })
             }
+            Self::AdvanceGrowth { volume, node, growth } => Kind::AdvanceGrowth(pb::AdvanceMirrorGrowth {
+                volume: volume.to_string(),
+                node: node.0,
+                growth: Some(growth.wire()),
+            }),
+            Self::Merge { into, from } => Kind::Merge(pb::MergeVolumeMirrors { into: into.0, from: from.0 }),
+            Self::Shrink { id, epoch } => Kind::Shrink(pb::ShrinkVolumeMirror { id: id.0, epoch: epoch.0 }),
+            Self::EndWait(volume) => Kind::EndWait(volume.to_string()),
         };
         pb::VolumeMirrorCommand { command: Some(command) }
     }
@@ -108,6 +176,14 @@ pub(super) fn command(message: pb::VolumeMirrorCommand) -> Result<MirrorCommand,
             MirrorCommand::Report { id: MirrorId(it.id), node: NodeId(it.node), report: report(it.report)? }
         }
         Kind::Grow(it) => MirrorCommand::Grow(text(&it.volume, "volume")?, Bytes(it.size_bytes)),
+        Kind::AdvanceGrowth(it) => MirrorCommand::AdvanceGrowth {
+            volume: text(&it.volume, "volume")?,
+            node: NodeId(it.node),
+            growth: growth(required(it.growth, "growth")?)?,
+        },
+        Kind::Merge(it) => MirrorCommand::Merge { into: MirrorId(it.into), from: MirrorId(it.from) },
+        Kind::Shrink(it) => MirrorCommand::Shrink { id: MirrorId(it.id), epoch: MirrorEpoch(it.epoch) },
+        Kind::EndWait(volume) => MirrorCommand::EndWait(text(&volume, "volume")?),
     })
 }
 

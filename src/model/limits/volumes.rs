@@ -72,10 +72,10 @@ pub const MIRROR_PORTS: Range<u16> = 7788..8788;
 /// may take 1 GB.
 pub const MIRROR_SIZE_MIN: Bytes = Bytes(2 << 30);
 
-/// Such a volume gets this multiple of its data. Each change of its size compares both copies again, so it should be rare.
+/// Such a volume gets this multiple of its data. Each change of its size holds up the writes for a moment, so it should be rare.
 pub const MIRROR_SIZE_FACTOR: u64 = 3;
 
-/// On a disk with little room, it grows by multiples of this. A smaller step isn't worth the comparison.
+/// On a disk with little room, it grows by multiples of this. A smaller step would be used up at once.
 pub const MIRROR_GROWTH_UNIT: Bytes = Bytes(256 << 20);
 
 /// The use from which it grows. The rest takes the writes of the seconds until the node has noticed.

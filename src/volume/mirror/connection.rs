@@ -5,7 +5,7 @@ use std::time::Duration;
 use mill_fsm::mirror::{MirrorPhase, Pair};
 use mill_model::mirror::{Link, MirrorEpoch};
 
-/// Time for which a secondary lets a primary continue alone before it takes over. DRBD may tell the two 4 s apart that they have
+/// Time for which a secondary lets a primary continue alone before it takes over. DRBD may tell the two up to 4 s apart that they have
 /// lost each other. A needless failover loses nothing, but restarts the services.
 const TAKEOVER_AFTER: Duration = Duration::from_secs(5);
 

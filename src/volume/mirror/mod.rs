@@ -4,6 +4,7 @@ mod connection;
 mod decision;
 #[cfg(any(test, feature = "fakes"))]
 pub mod drbd_model;
+mod growth;
 #[cfg(test)]
 mod model;
 mod schedule;
@@ -27,6 +28,8 @@ pub enum MirrorTask {
     Side(MirrorId),
     /// Gives sizes to a project's mirrored volumes that have none in their config.
     Size(ProjectName),
+    /// Plays this node's part in enlarging a volume whose mirror is in sync.
+    Grow(VolumeId),
     /// Makes a plain volume of one that has lost its mirror.
     Dissolve(VolumeId),
     /// Stops the device of a copy that is no longer the volume or its mirror.
@@ -48,6 +51,12 @@ pub enum MirrorOperation {
     Receive(Vec<MirrorCopy>, MirrorConnection),
     /// Begins to compare the secondary's copies with the primary's. If they differ, the primary then sees a failed peer.
     Compare(Vec<VolumeId>),
+    /// Gives the primary's image the copy's size. Its device keeps its own.
+    Reserve(MirrorCopy),
+    /// The same for the secondary, which then enlarges the devices on both nodes.
+    Resize(MirrorCopy),
+    /// Gives the primary's file system the size of its device.
+    Expand(VolumeId),
     /// Unmounts the volumes, so that the secondary takes over at once.
     Release(Vec<VolumeId>),
     /// Kills the volumes' containers, fails their writes, and removes the devices.
@@ -97,6 +106,7 @@ impl MirrorStateMachine {
         let own = context.cluster.mirrors.values().filter(|mirror| mirror.pair.has(context.node));
         due.extend(own.map(|mirror| MirrorTask::Side(mirror.id)));
         due.extend(sizing::due_projects(context).map(MirrorTask::Size));
+        due.extend(growth::due_volumes(context).map(MirrorTask::Grow));
         due.extend(marked.iter().filter_map(|(id, stamp)| stray::due_task(context, id, *stamp)));
         self.runner.advance(context, &due, procedure, &mut effects);
         effects
@@ -119,6 +129,7 @@ impl MirrorTask {
                 None => "former mirror".to_owned(),
             },
             Self::Size(project) => format!("sizes of {project}"),
+            Self::Grow(id) => format!("growth of {id}"),
             Self::Dissolve(id) | Self::Abandon(id) => format!("former mirror of {id}"),
         }
     }
@@ -136,7 +147,8 @@ impl MirrorOperation {
             Self::Compare(ids) | Self::Release(ids) | Self::Stop(ids) | Self::Measure(ids) => {
                 ids.iter().map(ToString::to_string).collect()
             }
-            Self::Dissolve(id) => vec![id.to_string()],
+            Self::Reserve(copy) | Self::Resize(copy) => vec![copy.volume.to_string()],
+            Self::Dissolve(id) | Self::Expand(id) => vec![id.to_string()],
         };
         names.join(", ")
     }
@@ -148,6 +160,9 @@ impl MirrorOperation {
             Self::Serve(_) => "continuing alone",
             Self::Connect(..) | Self::Receive(..) => "connecting",
             Self::Compare(_) => "comparing the copies",
+            Self::Reserve(_) => "reserving space",
+            Self::Resize(_) => "enlarging the devices",
+            Self::Expand(_) => "enlarging the file system",
             Self::Release(_) => "handing over",
             Self::Stop(_) => "stopping the devices",
             Self::Dissolve(_) => "removing the mirror",
@@ -160,6 +175,7 @@ fn procedure(task: &MirrorTask) -> Box<dyn Procedure> {
     match task.clone() {
         MirrorTask::Side(id) => Box::new(side::Side::new(id)),
         MirrorTask::Size(project) => Box::new(sizing::Sizing::new(project)),
+        MirrorTask::Grow(id) => Box::new(growth::Enlargement::new(id)),
         MirrorTask::Dissolve(id) => Box::new(stray::Cleanup::new(MirrorOperation::Dissolve(id))),
         MirrorTask::Abandon(id) => Box::new(stray::Cleanup::new(MirrorOperation::Stop(vec![id]))),
     }

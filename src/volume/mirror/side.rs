@@ -3,10 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use mill_fsm::Alloc;
+use mill_fsm::level::MIRROR_CHANGES;
 use mill_fsm::mirror::{Mirror, MirrorCommand, MirrorPhase, MirrorReport, MirrorRequest, MirrorStep};
 use mill_fsm::transfer::TransferState;
-use mill_model::mirror::{CopyState, Link, MirrorConnection, MirrorCopy, MirrorEpoch, MirrorId};
-use mill_model::{NodeId, Phase, VolumeId};
+use mill_model::mirror::{
+    CopyFiles, CopyState, DiskState, Link, MirrorConnection, MirrorCopy, MirrorEpoch, MirrorId,
+};
+use mill_model::{NodeId, Phase};
 
 use super::MirrorOperation;
 use super::connection::ConnectionWatch;
@@ -21,6 +25,9 @@ const INSPECTION_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The longest pause after a failure. Writes may be waiting for the next attempt.
 const RETRY_WITHIN: Duration = Duration::from_secs(5);
+
+/// Time in which `mill halt` writes a volume's cache and hands it over, after its containers have ended.
+const HALT_WITHIN: Duration = Duration::from_secs(20);
 
 /// Steps in which the progress of a copy is reported. Each is an entry in the log.
 const PROGRESS_STEP_PERCENT: u64 = 10;
@@ -93,7 +100,7 @@ impl Side {
         if seen.copies != copies_of(context, mirror) {
             return self.inspect(context, mirror, seen.has_leader);
         }
-        let states = seen.states.get(..mirror.volumes.len()).unwrap_or_default();
+        let states = &member_states(mirror, seen);
         let links: Vec<Link> = states.iter().filter_map(|state| Some(state.device?.link)).collect();
         let Some(is_overdue) = self.connection.observe(mirror.pair, &links, context.uptime, seen.has_leader)
         else {
@@ -111,13 +118,17 @@ impl Side {
             needs_change: cluster.mirror_needs_change(mirror),
             is_handing_over: switch.is_some_and(|it| cluster.transfer_users(it).next().is_none()),
             may_take_over,
-            is_overdue: is_overdue || may_take_over && has_lost_users(context, mirror),
+            is_overdue: is_overdue || may_take_over && has_lost_users(context, mirror, &links),
         });
         match action {
             // Without a leader, a closed connection would stop the primary's writes for nothing.
             Action::Close if !seen.has_leader => self.catch_up(),
             Action::Connect if has_leftovers(context, mirror) => {
                 self.rest(context, mirror, states, Action::Wait)
+            }
+            Action::Wait if may_shrink(context, mirror, states) => {
+                self.step = Step::Acting(action, mirror.pair.epoch);
+                Next::Run(Operation::write(MirrorCommand::Shrink { id: mirror.id, epoch: mirror.pair.epoch }))
             }
             Action::Wait
                 if may_compare(context, mirror, states) && self.comparisons.take_due(context.now) =>
@@ -254,6 +265,26 @@ impl Procedure for Side {
     }
 }
 
+/// Returns the states of the mirror's own volumes, with the epochs for which their marks stand.
+fn member_states(mirror: &Mirror, seen: &Observation) -> Vec<CopyState> {
+    let renumber = |(name, state): (_, &CopyState)| CopyState {
+        files: state.files.map(|files| CopyFiles { epoch: mirror.epoch_of_mark(name, files.epoch), ..files }),
+        ..*state
+    };
+    mirror.volumes.keys().zip(&seen.states).map(renumber).collect()
+}
+
+/// The secondary's copy of a volume is given up only if the primary's is complete.
+fn may_shrink(context: &Context<'_>, mirror: &Mirror, states: &[CopyState]) -> bool {
+    let is_complete = |state: &CopyState| state.device.is_some_and(|it| it.disk == DiskState::Complete);
+    context.cluster.level >= MIRROR_CHANGES
+        && mirror.pair.primary == context.node
+        && mirror.is_in_sync()
+        && mirror.is_to_shrink()
+        && context.cluster.switch_of(mirror).is_none()
+        && states.iter().all(is_complete)
+}
+
 /// Only the secondary begins a comparison. DRBD first waits for the node's own writes, and on a primary that has just lost its peer,
 /// those end only after a command that this one would hold up (`drbd_adm_start_ov`).
 fn may_compare(context: &Context<'_>, mirror: &Mirror, states: &[CopyState]) -> bool {
@@ -326,11 +357,19 @@ fn peer_of(context: &Context<'_>, mirror: &Mirror) -> Option<NodeId> {
     if mirror.pair.primary == context.node { mirror.pair.secondary } else { Some(mirror.pair.primary) }
 }
 
-/// Returns true on a secondary if the leader has given up the containers on the primary. Its kernel may still answer.
-fn has_lost_users(context: &Context<'_>, mirror: &Mirror) -> bool {
-    let is_lost =
-        |id: VolumeId| context.cluster.volume_users(&id).any(|(user, _)| user.status.phase == Phase::Lost);
-    mirror.is_in_sync() && mirror.pair.primary != context.node && mirror.volume_ids().any(is_lost)
+/// Returns true on a secondary if the leader has given up the containers on the primary. While the primary's kernel still answers,
+/// they may be shutting down without their daemon, and their last writes are still in its cache.
+fn has_lost_users(context: &Context<'_>, mirror: &Mirror, links: &[Link]) -> bool {
+    let cluster = context.cluster;
+    let is_connected = links.iter().all(|link| matches!(link, Link::Connected { .. }));
+    let has_had_time = |user: &Alloc| {
+        let grace = cluster.runnables.get(&user.version.hash).map(|it| it.container().stop.grace);
+        user.status.since.after(grace.unwrap_or_default()).after(HALT_WITHIN) <= context.now
+    };
+    let is_lost = |user: &Alloc| user.status.phase == Phase::Lost && (!is_connected || has_had_time(user));
+    mirror.is_in_sync()
+        && mirror.pair.primary != context.node
+        && mirror.volume_ids().any(|id| cluster.volume_users(&id).any(|(user, _)| is_lost(user)))
 }
 
 /// A leftover may have the stamp of the new copy, which it would then remove.

@@ -138,6 +138,7 @@ fn growth(context: &Context<'_>, found: &VolumeUse) -> Option<Command> {
     let is_due = percent_full(found.used, found.free?) >= MIRROR_GROWS_AT_PERCENT
         && found.size >= Some(size)
         && wanted > size
+        && cluster.mirror_of(&found.volume).is_none_or(|it| cluster.coming_size(it, &found.volume).is_none())
         && cluster.transfer_of(&found.volume).is_none();
     is_due.then(|| MirrorCommand::Grow(found.volume.clone(), wanted).into())
 }

@@ -26,6 +26,8 @@ pub(crate) struct MarkedImage {
     pub(crate) peer: Option<NodeId>,
     /// The size of the device.
     pub(crate) capacity: Bytes,
+    /// True if it was just created for a new volume, so that its first copy is short.
+    pub(crate) is_empty: bool,
     /// True once it has had all of the volume's data.
     pub(crate) has_been_complete: bool,
     /// The end of the copy that this image receives.
@@ -39,6 +41,7 @@ impl MarkedImage {
             replica: Replica::new(has_data),
             peer: None,
             capacity: Bytes(0),
+            is_empty: false,
             has_been_complete: has_data,
             copied_at: Timestamp::default(),
         }
@@ -155,7 +158,7 @@ impl World {
             && (source.replica.is_primary() || !target.replica.is_primary())
             && self.dice.percent(40)
         {
-            let compares_all = target.replica.device.is_some_and(|device| device.is_new);
+            let compares_all = !target.is_empty && target.replica.device.is_some_and(|device| device.is_new);
             if !drbd_model::handshake(&mut source.replica, &mut target.replica) {
                 return None;
             }

@@ -44,6 +44,10 @@ impl Wires {
         self.cut.retain(|(one, other), _| *one != node && *other != node);
     }
 
+    pub(super) fn has_cut(&self) -> bool {
+        !self.cut.is_empty()
+    }
+
     pub(crate) fn cut_since(&self, one: NodeId, other: NodeId) -> Option<Timestamp> {
         self.cut.get(&(one.min(other), one.max(other))).copied()
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use mill_api::{ApiError, Code};
-use mill_control::leader::availability::volumes_to_mirror;
+use mill_fsm::mirror::mirrored_by;
 use mill_fsm::{Cluster, DeployKind};
 use mill_model::ProjectSpec;
 use mill_model::availability::FailureCause;
@@ -89,7 +89,7 @@ fn refuse_disposable_standby(target: &ProjectSpec) -> Result<(), ApiError> {
 }
 
 fn refuse_mirrored_standby(target: &ProjectSpec) -> Result<(), ApiError> {
-    let mirrored = volumes_to_mirror(target);
+    let mirrored = mirrored_by(target);
     let mut copied =
         target.services.iter().flat_map(|service| &service.standbys).map(|policy| &policy.volume);
     let Some(volume) = copied.find(|volume| mirrored.iter().any(|id| id.name == **volume)) else {

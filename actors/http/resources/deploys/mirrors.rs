@@ -3,11 +3,11 @@
 use mill_api::plan::{Warning, WarningCode};
 use mill_api::volumes::Volume;
 use mill_api::{ApiError, Code};
-use mill_control::leader::availability::volumes_to_mirror;
 use mill_fsm::Cluster;
+use mill_fsm::level::MIRROR_CHANGES;
+use mill_fsm::mirror::mirrored_by;
 use mill_model::limits::{MIRROR_PORTS, MIRROR_SIZE_MIN};
 use mill_model::mirror::automatic_size;
-use mill_model::names::VolumeName;
 use mill_model::{Bytes, ProjectSpec, VolumeId};
 use mill_views::plan::Notes;
 
@@ -24,14 +24,15 @@ pub(super) async fn check(
     notes: &mut Notes,
 ) -> Result<(), ApiError> {
     let cluster = server.cluster();
-    let mirrored = volumes_to_mirror(target);
-    let is_in_sync = |id: &VolumeId| cluster.mirror_of(id).is_some_and(|it| it.has(id) && it.is_in_sync());
-    let is_pending = |name: &VolumeName| mirrored.iter().any(|id| id.name == *name && !is_in_sync(id));
+    let mirrored = mirrored_by(target);
     let mut users = target.volume_users();
-    if let Some(user) =
-        users.find(|it| it.container.persistent_volumes().any(|mount| is_pending(&mount.name)))
-    {
-        notes.entry(user.name.clone()).or_default().push(pending(target));
+    let first_warning = users.find_map(|user| {
+        let ids = user.container.persistent_volumes().map(|mount| VolumeId::new(&target.name, &mount.name));
+        let warning = ids.filter(|id| mirrored.contains(id)).find_map(|id| single_copy(&cluster, &id))?;
+        Some((user.name, warning))
+    });
+    if let Some((user, warning)) = first_warning {
+        notes.entry(user.clone()).or_default().push(warning);
     }
 
     let mut new: Vec<VolumeId> = vec![];
@@ -71,15 +72,24 @@ pub(super) async fn check(
     check_second_node(&cluster, target, new.iter().find_map(|id| known.get(id)), total, &rooms)
 }
 
-fn pending(target: &ProjectSpec) -> Warning {
-    Warning::new(
-        WarningCode::MirrorPending,
-        format!(
-            "the volumes of {} can't fail over until they are copied to their mirror, and a deploy doesn't wait for that",
-            target.name
-        ),
-        "wait until `mill volume list` says `in sync`",
-    )
+/// Warns of a volume that can't fail over at the end of the deploy. A new one gets its mirror before its services start.
+fn single_copy(cluster: &Cluster, id: &VolumeId) -> Option<Warning> {
+    let is_new = cluster.volumes.get(id).is_none_or(|volume| volume.is_deleted || volume.awaits_mirror);
+    if is_new && cluster.level >= MIRROR_CHANGES {
+        return None;
+    }
+    let (code, until) = match cluster.mirror_of(id).filter(|mirror| mirror.has(id)) {
+        Some(mirror) if mirror.is_in_sync() => return None,
+        Some(_) => {
+            (WarningCode::MirrorPending, "its mirror has caught up, and a deploy doesn't wait for that")
+        }
+        None => (WarningCode::FirstMirror, "it is copied to its mirror, after the deploy"),
+    };
+    Some(Warning::new(
+        code,
+        format!("{id} has one copy, and can't fail over until {until}"),
+        "`mill volume list` says `in sync` when it can",
+    ))
 }
 
 fn unencrypted(id: &VolumeId) -> Warning {

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mill_fsm::Cluster;
 use mill_model::names::VolumeName;
-use mill_model::spec::is_disposable;
 use mill_model::{NodeId, ProjectName, ProjectSpec, Resources, ServiceSpec, VolumeId, Workload};
 use mill_scheduler::{Unplaceable, VolumeSite};
 
@@ -18,26 +17,6 @@ pub(super) fn present(cluster: &Cluster) -> BTreeSet<VolumeId> {
     ids.extend(cluster.mirrors.values().flat_map(|mirror| mirror.volume_ids()));
     for project in cluster.projects.keys() {
         ids.extend(cluster.volumes_to_mirror(project).iter().map(|name| VolumeId::new(project, name)));
-    }
-    ids
-}
-
-/// Lists the named volumes that get a mirror when a config is deployed.
-pub fn planned(target: &ProjectSpec) -> Vec<VolumeId> {
-    let is_required = |spec: &ServiceSpec| {
-        let owner = spec.container.network_owner().and_then(|name| target.service(name));
-        spec.requires_high_availability() || owner.is_some_and(ServiceSpec::requires_high_availability)
-    };
-    let mut ids = vec![];
-    for group in target.volume_groups() {
-        let required = group.iter().filter(|user| target.service(user.name).is_some_and(is_required));
-        let mut mounts = required.flat_map(|user| user.container.persistent_volumes());
-        if mounts.any(|mount| !mount.cloud && !is_disposable(target.services.iter(), &mount.name)) {
-            let all = group.iter().flat_map(|user| user.container.persistent_volumes());
-            ids.extend(
-                all.filter(|mount| !mount.cloud).map(|mount| VolumeId::new(&target.name, &mount.name)),
-            );
-        }
     }
     ids
 }
@@ -128,9 +107,14 @@ impl<'a> Layout<'a> {
         }
 
         let id = VolumeId::new(project, name?);
+        // A volume that no container has used yet is created again.
+        if cluster.volumes.get(&id).is_some_and(|volume| volume.awaits_mirror) {
+            return None;
+        }
         let is_protected = cluster.mirror_of(&id).is_some_and(|mirror| {
             mirror.has(&id)
                 && mirror.is_in_sync()
+                && !cluster.mirror_needs_change(mirror)
                 && mirror.pair.secondary.is_some_and(|secondary| !self.down.contains(&secondary))
                 && cluster.unmirrored_neighbour(mirror).is_none()
         });

@@ -25,6 +25,11 @@ fn database(availability: Availability) -> ServiceSpec {
     ServiceSpec { availability: Some(availability), ..mounting("a", &["data", "wal"], false) }
 }
 
+fn reserving(mut spec: ServiceSpec, mib: u64) -> ServiceSpec {
+    spec.container.resources.memory = Bytes(mib << 20);
+    spec
+}
+
 fn rest(world: &mut World) {
     while world.decide() | world.work() {}
 }
@@ -67,12 +72,16 @@ fn sync(world: &mut World) {
 
 /// The database runs on the first node, and has a mirror on the second.
 fn in_sync() -> World {
+    in_sync_with(vec![database(Availability::High)])
+}
+
+fn in_sync_with(services: Vec<ServiceSpec>) -> World {
     let mut world = three_nodes();
     for mut node in world.cluster.nodes.values().cloned().collect::<Vec<_>>() {
         node.facts.offer.mirrors = true;
         world.apply(Command::RegisterNode(node.facts)).unwrap();
     }
-    deploy(&mut world, vec![database(Availability::High)]);
+    deploy(&mut world, services);
     for volume in ids() {
         let stamp = world.cluster.volumes[&volume].stamp();
         let report =
@@ -126,6 +135,46 @@ fn secondary_that_stays_down_is_replaced_but_only_by_the_primary() {
     assert_eq!((mirror(&world).plan.secondary, roles(&world)), (Some(NodeId(3)), (1, Some(2))));
     sync(&mut world);
     assert_eq!((roles(&world), leftovers(&world)), ((1, Some(3)), vec![(2, LeftoverKind::Copy); 2]));
+}
+
+#[test]
+fn drained_secondary_keeps_its_copy_until_the_next_is_in_sync() {
+    let draining = || {
+        let mut world = in_sync();
+        world.apply(Command::DrainNode { node: NodeId(2), drains: true }).unwrap();
+        rest(&mut world);
+        step(&mut world, 1, MirrorStep::ContinueAlone);
+        step(&mut world, 3, MirrorStep::Ready);
+        step(&mut world, 1, MirrorStep::Start);
+        assert_eq!((roles(&world), leftovers(&world)), ((1, Some(3)), vec![]));
+        world
+    };
+    let mut world = draining();
+    step(&mut world, 1, MirrorStep::InSync);
+    assert_eq!(leftovers(&world), [(2, LeftoverKind::Copy); 2]);
+
+    let mut world = draining();
+    world.down.insert(NodeId(1));
+    assert!(begin(&mut world, 3, TransferKind::Failover { from: NodeId(1) }).is_err());
+    begin(&mut world, 2, TransferKind::Failover { from: NodeId(1) }).unwrap();
+    assert_eq!(world.cluster.volumes[&ids()[0]].node, NodeId(2));
+    assert!(leftovers(&world).iter().all(|(node, kind)| *node != 2 && *kind == LeftoverKind::Diverged));
+}
+
+#[test]
+fn replacements_leave_the_room_that_the_secondary_keeps() {
+    let web = ServiceSpec {
+        depends_on: vec!["a".parse().unwrap()],
+        ..reserving(service("web", "web", 3, &[]), 335)
+    };
+    let mut world = in_sync_with(vec![reserving(database(Availability::High), 470), web]);
+    world.down.insert(NodeId(1));
+    world.pass(Duration::from_secs(60));
+    rest(&mut world);
+    assert_eq!(world.spread("shop/web"), [(2, 1), (3, 2)].into());
+
+    step(&mut world, 2, MirrorStep::Promote);
+    assert_eq!(world.spread("shop/a"), [(2, 1)].into());
 }
 
 #[test]

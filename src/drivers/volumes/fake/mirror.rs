@@ -57,6 +57,18 @@ impl MirroredCopies for FakeVolumes {
         Err(unsupported())
     }
 
+    async fn reserve_copy(&self, _: &MirrorCopy) -> Result<(), VolumeError> {
+        Err(unsupported())
+    }
+
+    async fn resize_copy(&self, _: &MirrorCopy) -> Result<(), VolumeError> {
+        Err(unsupported())
+    }
+
+    async fn expand_copy(&self, _: &VolumeId) -> Result<(), VolumeError> {
+        Err(unsupported())
+    }
+
     async fn release_copy(&self, _: &VolumeId) -> Result<(), VolumeError> {
         Err(unsupported())
     }

@@ -14,6 +14,7 @@ use rustix::mount::UnmountFlags;
 use sha2::{Digest as _, Sha256};
 use tracing::warn;
 
+use super::super::block::drbd::metadata::Content;
 use super::super::block::drbd::{self, Drbd, Resource, metadata};
 use super::super::block::{LoopDevice, OpenDevice};
 use super::super::image::Image;
@@ -98,7 +99,11 @@ impl MirrorDevice {
             self.bypass()?;
         }
         if drbd.resource(&self.name)?.is_none() {
-            self.create(drbd, copy)?;
+            let content = match (copy.new_in, MappedImage::find(&self.image)?) {
+                (Some(mirror), None) => Content::New(mirror),
+                _ => Content::Unknown,
+            };
+            self.create(drbd, copy, content)?;
         }
 
         let minor = drbd.resource(&self.name)?.and_then(|it| it.minor).ok_or(io::ErrorKind::NotFound)?;
@@ -131,7 +136,7 @@ impl MirrorDevice {
             return Ok(());
         }
         self.remove()?;
-        self.create(drbd, copy)
+        self.create(drbd, copy, copy.new_in.map_or(Content::Unknown, Content::Blank))
     }
 
     /// Marks the epoch first, so that no crash lets it connect twice.
@@ -151,6 +156,46 @@ impl MirrorDevice {
     pub(in crate::volumes) fn compare(&self) -> io::Result<()> {
         let (drbd, resource) = self.find()?.ok_or(io::ErrorKind::NotFound)?;
         drbd.verify(resource.minor.ok_or(io::ErrorKind::NotFound)?)
+    }
+
+    /// Gives the loop devices below a running device the image's present length.
+    pub(in crate::volumes) fn enlarge_backing(&self) -> io::Result<()> {
+        let minor = self.resource()?.and_then(|it| it.minor).ok_or(io::ErrorKind::NotFound)?;
+        metadata::enlarge(&self.metadata_path(), self.usable_size()?)?;
+        backing_devices(minor)?.iter().try_for_each(|path| LoopDevice::open(path)?.update_size())
+    }
+
+    /// Enlarges a connected secondary and its peer, whose backing devices both have this size.
+    ///
+    /// DRBD first waits for the node's own writes. On a primary that has just lost its peer, those end only after a command that this
+    /// one would hold up (`drbd_suspend_io`).
+    pub(in crate::volumes) fn resize(&self, size: Bytes) -> io::Result<()> {
+        let wanted = whole_blocks(size);
+        let mut is_asked = false;
+        retry_while_busy(|| {
+            let (drbd, resource) = self.find()?.ok_or(io::ErrorKind::NotFound)?;
+            let minor =
+                resource.minor.filter(|_| !resource.state.is_primary).ok_or(io::ErrorKind::NotFound)?;
+            if resource.size >= wanted {
+                return Ok(());
+            }
+            if resource.is_verifying {
+                drbd.stop_verifying(minor);
+            } else if !std::mem::replace(&mut is_asked, true) {
+                drbd.resize(minor)?;
+            }
+            Err(io::Error::other("DRBD hasn't agreed on the new size with the primary"))
+        })
+    }
+
+    /// Gives the devices above a primary its size.
+    pub(in crate::volumes) fn expand(&self) -> io::Result<()> {
+        let minor = self.resource()?.and_then(|it| it.minor).ok_or(io::ErrorKind::NotFound)?;
+        self.flush_bypass().update_size(minor, &self.image)?;
+        match self.mapped()?.zip(self.flush_bypass().find()?) {
+            Some((mapped, below)) => mapped.take_size_of(&below.file),
+            None => Ok(()),
+        }
     }
 
     /// Writes the cached changes through the device, unmounts the volume, and makes the device secondary.
@@ -219,20 +264,19 @@ impl MirrorDevice {
     /// Returns true if the device is left from an earlier image, as after the data directory was wiped without a reboot.
     fn has_other_image(&self, minor: u32) -> io::Result<bool> {
         let image = self.image.metadata()?;
-        for backing in std::fs::read_dir(format!("/sys/block/drbd{minor}/slaves"))? {
-            if LoopDevice::is_attached_to(&Path::new("/dev").join(backing?.file_name()), &image)? {
+        for backing in backing_devices(minor)? {
+            if LoopDevice::is_attached_to(&backing, &image)? {
                 return Ok(false);
             }
         }
         Ok(true)
     }
 
-    /// The image's length, without a last part that no device could have.
     fn usable_size(&self) -> io::Result<Bytes> {
-        Ok(Bytes(self.image.metadata()?.len() / 4096 * 4096))
+        Ok(whole_blocks(Bytes(self.image.metadata()?.len())))
     }
 
-    fn create(&self, drbd: Drbd, copy: &MirrorCopy) -> io::Result<()> {
+    fn create(&self, drbd: Drbd, copy: &MirrorCopy, content: Content) -> io::Result<()> {
         // Through the page cache, a secondary would acknowledge a write that its disk later fails, and DRBD wouldn't notice.
         let no_direct_io = || io::Error::other("the node's file system doesn't support direct I/O");
         let image = File::options().read(true).write(true).custom_flags(libc::O_DIRECT).open(&self.image);
@@ -244,7 +288,7 @@ impl MirrorDevice {
         }
 
         let path = self.metadata_path();
-        let metadata = LoopDevice::attach(&metadata::create(&path, Bytes(image.metadata()?.len()))?, &path)?;
+        let metadata = LoopDevice::attach(&metadata::create(&path, &image, content)?, &path)?;
         // No other mirror of the cluster has this number.
         let minor = copy.port.into();
         drbd.create(&self.name, minor, &data.path()?, &metadata.path()?).inspect_err(|_| drop(self.remove()))
@@ -279,6 +323,17 @@ impl MirrorDevice {
     }
 }
 
+/// Leaves out a last part that no device could have.
+const fn whole_blocks(size: Bytes) -> Bytes {
+    Bytes(size.0 / 4096 * 4096)
+}
+
+/// Lists the loop devices of the image and of the metadata.
+fn backing_devices(minor: u32) -> io::Result<Vec<PathBuf>> {
+    let entries = std::fs::read_dir(format!("/sys/block/drbd{minor}/slaves"))?;
+    entries.map(|entry| Ok(Path::new("/dev").join(entry?.file_name()))).collect()
+}
+
 /// The two nodes of an epoch have the same, and a node that hasn't heard of the epoch can't connect.
 fn secret(copy: &MirrorCopy, connection: MirrorConnection) -> String {
     let digest = Sha256::new()
@@ -289,7 +344,7 @@ fn secret(copy: &MirrorCopy, connection: MirrorConnection) -> String {
     format!("{:.48x}", digest.finalize())
 }
 
-fn retry_while_busy(attempt: impl Fn() -> io::Result<()>) -> io::Result<()> {
+fn retry_while_busy(mut attempt: impl FnMut() -> io::Result<()>) -> io::Result<()> {
     for _ in 1..BUSY_ATTEMPTS {
         if attempt().is_ok() {
             return Ok(());

@@ -12,7 +12,7 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
-use super::super::block::{self, Mapper, OpenDevice, Table, drbd, number_of, sectors_of};
+use super::super::block::{self, LoopDevice, Mapper, OpenDevice, Table, drbd, number_of, sectors_of};
 use super::super::mapped_image;
 
 /// The device-mapper device on a primary's DRBD device, whether or not it exists. The kernel removes it after its last user.
@@ -42,18 +42,29 @@ impl FlushBypass {
             return Ok(device);
         }
 
-        let replicated = File::open(drbd::device_path(minor))?;
-        // DRBD has its own loop device exclusively. A flush of any loop device syncs the whole file.
         let local = mapped_image::attach(image)?;
-        let (data, flushes) = (number_of(&replicated)?, number_of(local.file())?);
-        // The device, offset and delay for reads, writes and flushes (Documentation/admin-guide/device-mapper/delay.rst).
-        let parameters = format!("{data} 0 0 {data} 0 0 {flushes} 0 0");
-        let table = Table { sectors: sectors_of(&replicated)?, target: "delay".to_owned(), parameters };
-        mapper.create(&self.name, &table)
+        mapper.create(&self.name, &table(minor, &local)?)
+    }
+
+    /// Gives the device, if there is one, the present size of DRBD's.
+    pub(super) fn update_size(&self, minor: u32, image: &Path) -> io::Result<()> {
+        let Some(_open) = self.find()? else { return Ok(()) };
+        let local = mapped_image::attach(image)?;
+        Mapper::open()?.replace_table(&self.name, &table(minor, &local)?)
     }
 
     /// Fails with [`io::ErrorKind::ResourceBusy`] while it is in use.
     pub(super) fn remove(&self) -> io::Result<()> {
         Mapper::open()?.remove(&self.name)
     }
+}
+
+/// DRBD has its own loop device exclusively, so `local` is another. A flush of any loop device syncs the whole file.
+fn table(minor: u32, local: &LoopDevice) -> io::Result<Table> {
+    let replicated = File::open(drbd::device_path(minor))?;
+    let data = number_of(&replicated)?;
+    let flushes = number_of(local.file())?;
+    // The device, offset and delay for reads, writes and flushes (Documentation/admin-guide/device-mapper/delay.rst).
+    let parameters = format!("{data} 0 0 {data} 0 0 {flushes} 0 0");
+    Ok(Table { sectors: sectors_of(&replicated)?, target: "delay".to_owned(), parameters })
 }

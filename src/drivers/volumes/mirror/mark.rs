@@ -2,7 +2,9 @@
 //!
 //! A marked image is mounted only through its DRBD device. A write past that would make the two copies differ unnoticed.
 
+use std::fs::File;
 use std::io;
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use mill_model::mirror::{MirrorCopy, MirrorEpoch};
@@ -44,7 +46,12 @@ impl Mark {
     /// The data must have its stamp.
     pub(in crate::volumes) fn write(self, point: &Path) -> io::Result<()> {
         let line = format!("{} {} {}\n", self.node.0, self.epoch.0, stamp::text_of(self.stamp));
-        files::replace(&path(point), &[line.as_bytes()])?;
+        match files::replace(&path(point), &[line.as_bytes()]) {
+            Err(error) if error.kind() == io::ErrorKind::StorageFull => {
+                overwrite(&path(point), &line, error)?;
+            }
+            result => result?,
+        }
         stamp::set_mirrored(point, self.stamp, true)
     }
 
@@ -68,6 +75,18 @@ impl Mark {
                 stamp => Some(Timestamp(stamp.parse().ok()?)),
             },
         })
+    }
+}
+
+/// A full disk has no room for a new file, and a primary's writes wait for the mark. A line of the same length lies within one
+/// sector, which a disk writes whole or not at all.
+fn overwrite(path: &Path, line: &str, full: io::Error) -> io::Result<()> {
+    match File::options().write(true).open(path) {
+        Ok(file) if file.metadata()?.len() == line.len() as u64 => {
+            file.write_all_at(line.as_bytes(), 0)?;
+            file.sync_data()
+        }
+        _ => Err(full),
     }
 }
 

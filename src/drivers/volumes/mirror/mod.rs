@@ -60,6 +60,15 @@ pub trait MirroredCopies {
     /// Begins to compare a connected secondary copy with its peer.
     async fn compare_copy(&self, volume: &VolumeId) -> Result<(), VolumeError>;
 
+    /// Gives a running copy's image its size. The device keeps its own.
+    async fn reserve_copy(&self, copy: &MirrorCopy) -> Result<(), VolumeError>;
+
+    /// The same for a connected secondary, which then enlarges the devices of both nodes.
+    async fn resize_copy(&self, copy: &MirrorCopy) -> Result<(), VolumeError>;
+
+    /// Gives a primary's file system the size of its device: now if it is mounted, else at its next mount.
+    async fn expand_copy(&self, volume: &VolumeId) -> Result<(), VolumeError>;
+
     /// Writes a volume's cached changes, unmounts it, and makes its copy secondary. It stays connected.
     async fn release_copy(&self, volume: &VolumeId) -> Result<(), VolumeError>;
 

@@ -168,6 +168,36 @@ impl MirroredCopies for LocalVolumes {
         self.volume(id).on_mirror("compare", |device, _| device.compare()).await
     }
 
+    async fn reserve_copy(&self, copy: &MirrorCopy) -> Result<(), VolumeError> {
+        let volume = self.volume(&copy.volume);
+        let length = Image::at(&volume.point).length()?;
+        self.make_room(Bytes(copy.size.0.saturating_sub(length.0))).await;
+
+        let size = copy.size;
+        let reserve = async move {
+            let _turn = volume.turn.lock().await;
+            volume.off_thread(move |point| Image::at(point).lengthen(size)).await?;
+            volume.on_mirror("enlarge", |device, _| device.enlarge_backing()).await
+        };
+        self.detached(reserve).await
+    }
+
+    async fn resize_copy(&self, copy: &MirrorCopy) -> Result<(), VolumeError> {
+        self.reserve_copy(copy).await?;
+        let size = copy.size;
+        self.volume(&copy.volume).on_mirror("enlarge", move |device, _| device.resize(size)).await
+    }
+
+    async fn expand_copy(&self, id: &VolumeId) -> Result<(), VolumeError> {
+        let volume = self.volume(id);
+        let expand = async move {
+            let _turn = volume.turn.lock().await;
+            volume.on_mirror("enlarge", |device, _| device.expand()).await?;
+            grow_file_system(&volume).await
+        };
+        self.detached(expand).await
+    }
+
     async fn release_copy(&self, id: &VolumeId) -> Result<(), VolumeError> {
         let volume = self.volume(id);
         let point = volume.point.clone();
@@ -198,7 +228,10 @@ impl MirroredCopies for LocalVolumes {
             let _turn = volume.turn.lock().await;
             let remove =
                 |device: &MirrorDevice, point: &Path| device.bypass().and_then(|()| mirror::forget(point));
-            volume.on_mirror("remove the mirror of", remove).await
+            volume.on_mirror("remove the mirror of", remove).await?;
+            // The image may have been lengthened for a growth that didn't finish. At worst, that space stays unused.
+            let _ = volume.off_thread(|point| Image::at(point).mark_if_longer()).await;
+            Ok(())
         };
         self.change_mirror(id, dissolve).await
     }
@@ -220,6 +253,10 @@ async fn serve(volume: Arc<LocalVolume>, copy: MirrorCopy) -> Result<(), VolumeE
     let _turn = volume.turn.lock().await;
     let image = Image::at(&volume.point);
     let is_awaited = volume.is_awaited();
+    if copy.new_in.is_some() && !is_awaited {
+        // Its allocated blocks can be listed only while nothing writes. If it stays mounted, all of it is compared.
+        let _ = volume.off_thread(|point| Image::at(point).unmount()).await;
+    }
     let is_found = move |device: &MirrorDevice, point: &Path| {
         if !is_awaited {
             Image::at(point).unmount_unless_mapped();
@@ -234,7 +271,18 @@ async fn serve(volume: Arc<LocalVolume>, copy: MirrorCopy) -> Result<(), VolumeE
     if let Err(error) = volume.off_thread(move |point| Image::at(point).begin_growth(size)).await {
         warn!(volume = %copy.volume, error = error_chain(&error), "a mirrored volume keeps its size");
     }
+    let id = copy.volume.clone();
     volume.on_mirror("mirror", move |device, _| device.serve(&copy)).await?;
+    if let Err(error) = grow_file_system(&volume).await {
+        warn!(volume = %id, error = error_chain(&error), "a mirrored volume keeps its size");
+    }
+    Ok(())
+}
+
+/// Enlarges a mounted file system that is smaller than its device. Another one gets the mark for its next mount.
+async fn grow_file_system(volume: &LocalVolume) -> Result<(), VolumeError> {
+    volume.off_thread(|point| Image::at(point).mark_if_longer()).await?;
+    let image = Image::at(&volume.point);
     if image.grows()
         && is_mounted(&volume.point)?
         && let Err(error) = image.grow_mounted().await
@@ -254,7 +302,10 @@ async fn receive(
         if has_connected(point, &copy, connection).map_err(system("read the mark of", point))? {
             return Ok(());
         }
+        let existed = Image::at(point).exists()?;
         let has_grown = create_image(point, &copy)?;
+        // Only a file that was just created is known to have zeros.
+        let copy = MirrorCopy { new_in: copy.new_in.filter(|_| !existed), ..copy };
         let device = MirrorDevice::at(point);
         let connected =
             device.prepare_to_receive(&copy, has_grown).and_then(|()| device.connect(&copy, connection));

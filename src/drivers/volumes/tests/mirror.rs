@@ -21,6 +21,7 @@ async fn marked_image_is_mounted_only_after_its_mirror_is_removed() {
         node: NodeId(2),
         size: Bytes(8 << 20),
         port: 7788,
+        new_in: None,
     };
     let MirrorCopy { volume: id, stamp, .. } = &copy;
     let epoch = MirrorEpoch(1_798_944_627_579);

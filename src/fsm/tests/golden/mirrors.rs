@@ -1,9 +1,12 @@
-//! Writes the part of a golden log in which a volume gets a mirror, and fails over in each way.
+//! Writes the part of a golden log in which volumes get mirrors, which change and fail over in each way.
 
+use mill_model::availability::Availability;
 use mill_model::mirror::MirrorKey;
 
 use super::*;
-use crate::mirror::{Mirror, MirrorCommand, MirrorPlan, MirrorReport, MirrorRequest, MirrorStep};
+use crate::mirror::{
+    Growth, GrowthPhase, Mirror, MirrorCommand, MirrorPlan, MirrorReport, MirrorRequest, MirrorStep,
+};
 
 const SIZE: Bytes = Bytes(1 << 30);
 
@@ -11,18 +14,7 @@ pub(super) fn fails_over(author: &mut Author) {
     let id: VolumeId = "ledger/data".parse().unwrap();
     let first = NodeId(1);
     let second = author.cluster.node_named(&"second".parse().unwrap()).unwrap().facts.id;
-    let import = begin(author, &id, first, TransferKind::Import);
-    let complete = TransferStep::Complete { paused_at: Some(author.cluster.time), bytes: Bytes(1) };
-    for step in [TransferStep::Copied(Bytes(1)), TransferStep::Pause, complete] {
-        author.writes(4, DataCommand::AdvanceTransfer(import, step).into());
-    }
-
-    let plan = MirrorPlan { volumes: [id.name.clone()].into(), secondary: Some(second) };
-    let key = MirrorKey(7 << 100);
-    author.writes(
-        4,
-        MirrorCommand::Create { project: id.project.clone(), primary: first, key, plan: plan.clone() }.into(),
-    );
+    let plan = create(author, &id, second);
     advance(author, &id, first, MirrorStep::ContinueAlone);
     advance(author, &id, second, MirrorStep::Leave);
     advance(author, &id, first, MirrorStep::ContinueAlone);
@@ -45,6 +37,97 @@ pub(super) fn fails_over(author: &mut Author) {
         let report = MirrorReport { trouble: Some("the disk is full".to_owned()), copied_percent: Some(30) };
         author.writes(4, MirrorCommand::Report { id: mirror, node, report }.into());
     }
+}
+
+/// Two mirrors are merged. One volume then leaves, and the other grows once and gets stuck the second time.
+pub(super) fn changes_in_sync(author: &mut Author) {
+    let [data, old]: [VolumeId; 2] = ["books/data", "books/old"].map(|id| id.parse().unwrap());
+    let (first, second) = (NodeId(1), NodeId(2));
+    let plans = [&data, &old].map(|id| create_in_sync(author, id, second));
+    let (into, from) = (mirror(author, &data).id, mirror(author, &old).id);
+    author.writes(4, MirrorCommand::Merge { into, from }.into());
+    assert!(mirror(author, &data).has(&old));
+
+    author.writes(4, MirrorCommand::Plan(into, plans[0].clone()).into());
+    author.writes(4, MirrorCommand::Shrink { id: into, epoch: mirror(author, &data).pair.epoch }.into());
+    assert!(author.cluster.mirror_of(&old).is_none());
+
+    let refused = GrowthPhase::Refused("the disk is full".to_owned());
+    for (size, phases) in [
+        (
+            Bytes(2 << 30),
+            vec![(first, GrowthPhase::Reserved), (second, GrowthPhase::Resized), (first, GrowthPhase::Done)],
+        ),
+        (
+            Bytes(3 << 30),
+            vec![(first, GrowthPhase::Reserved), (second, refused), (first, GrowthPhase::Alone)],
+        ),
+    ] {
+        author.writes(4, MirrorCommand::Grow(data.clone(), size).into());
+        for (node, phase) in phases {
+            let growth = Growth { size, phase };
+            author.writes(4, MirrorCommand::AdvanceGrowth { volume: data.clone(), node, growth }.into());
+        }
+    }
+    assert!(author.cluster.mirror_needs_change(mirror(author, &data)));
+}
+
+pub(super) fn keeps_a_former_copy(author: &mut Author) {
+    let id: VolumeId = "wiki/data".parse().unwrap();
+    let second = author.cluster.node_named(&"second".parse().unwrap()).unwrap().facts.id;
+    let plan = MirrorPlan { secondary: Some(second), ..create_in_sync(author, &id, NodeId(2)) };
+    author.writes(4, MirrorCommand::Plan(mirror(author, &id).id, plan).into());
+    advance(author, &id, NodeId(1), MirrorStep::ContinueAlone);
+    assert!(mirror(author, &id).former.is_some());
+}
+
+/// Of two new volumes, one still waits.
+pub(super) fn awaits_a_mirror(author: &mut Author) {
+    let project: ProjectName = "forum".parse().unwrap();
+    let mut service = ServiceSpec::new(name(0), "r.test/forum:v1".parse().unwrap());
+    service.availability = Some(Availability::High);
+    let mount = |name: &str| {
+        VolumeMount::new(name.parse().unwrap(), format!("/{name}"), VolumeKind::Persistent { size: None })
+    };
+    service.container.volumes = vec![mount("data"), mount("files")];
+    let version = Version { hash: service_hash(&service), restarts: 0 };
+    let target = ProjectSpec { name: project.clone(), services: vec![service], tasks: vec![] };
+    author.writes(4, Command::BeginDeploy(NewDeploy::new(DeployKind::Deploy, Arc::new(target), "ann")));
+
+    let deploy = author.cluster.active_deploy(&project).unwrap().id;
+    author.writes(4, Command::AdvanceStep { deploy, name: name(0), state: StepState::Rolling, reason: None });
+    let workload = Workload { project: project.clone(), name: name(0) };
+    let new =
+        NewAlloc { id: "forum-2222".parse().unwrap(), workload, index: 0, version, node: NodeId(2), deploy };
+    author.writes(4, Command::PlaceAllocs(vec![new]));
+    projects::finish(author, &project);
+    author.writes(4, MirrorCommand::EndWait("forum/data".parse().unwrap()).into());
+    assert_eq!(author.cluster.volumes.values().filter(|volume| volume.awaits_mirror).count(), 1);
+}
+
+/// Imports a volume on the first node, and plans a mirror for it.
+fn create(author: &mut Author, id: &VolumeId, secondary: NodeId) -> MirrorPlan {
+    let primary = NodeId(1);
+    let import = begin(author, id, primary, TransferKind::Import);
+    let complete = TransferStep::Complete { paused_at: Some(author.cluster.time), bytes: Bytes(1) };
+    for step in [TransferStep::Copied(Bytes(1)), TransferStep::Pause, complete] {
+        author.writes(4, DataCommand::AdvanceTransfer(import, step).into());
+    }
+
+    let plan = MirrorPlan { volumes: [id.name.clone()].into(), secondary: Some(secondary) };
+    let key = MirrorKey(7 << 100);
+    author.writes(
+        4,
+        MirrorCommand::Create { project: id.project.clone(), primary, key, plan: plan.clone() }.into(),
+    );
+    plan
+}
+
+fn create_in_sync(author: &mut Author, id: &VolumeId, secondary: NodeId) -> MirrorPlan {
+    let plan = create(author, id, secondary);
+    advance(author, id, NodeId(1), MirrorStep::ContinueAlone);
+    sync(author, id, NodeId(1), secondary);
+    plan
 }
 
 fn mirror<'a>(author: &'a Author, id: &VolumeId) -> &'a Mirror {

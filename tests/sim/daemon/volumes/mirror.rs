@@ -33,6 +33,9 @@ impl World {
                 copies.iter().try_for_each(|copy| self.receive_copy(copy, *connection))?;
             }
             MirrorOperation::Compare(_) => {}
+            MirrorOperation::Reserve(copy) => _ = self.enlarge_image(copy)?,
+            MirrorOperation::Resize(copy) => self.resize_devices(copy)?,
+            MirrorOperation::Expand(id) => self.expand_file_system(id),
             MirrorOperation::Release(ids) => ids.iter().for_each(|id| self.release_copy(id)),
             MirrorOperation::Stop(ids) => ids.iter().for_each(|id| self.stop_copy(id)),
             MirrorOperation::Dissolve(id) => _ = self.here.marked.remove(id),
@@ -105,7 +108,32 @@ impl World {
         }
         image.replica.serve();
         image.capacity = size;
-        self.volumes.usage.entry((copy.volume.clone(), copy.stamp)).and_modify(|usage| usage.size = size);
+        self.expand_file_system(&copy.volume);
+    }
+
+    fn resize_devices(&mut self, copy: &MirrorCopy) -> Changed {
+        let id = &copy.volume;
+        self.enlarge_image(copy)?;
+        let here = self.here.id;
+        let peer = self.peer_image(here, id).filter(|(_, image)| image.replica.is_connected());
+        let (peer, _) = peer.ok_or_else(|| OperationError::failed("the device isn't connected"))?;
+
+        self.visit(peer);
+        let size = self.image_size(id, copy.stamp).unwrap_or_default().min(copy.size);
+        for node in [peer, here] {
+            self.visit(node);
+            self.here.marked.entry(id.clone()).and_modify(|image| image.capacity = size);
+        }
+        Ok(())
+    }
+
+    fn expand_file_system(&mut self, id: &VolumeId) {
+        if let Some(image) = self.here.marked.get(id).filter(|image| image.replica.is_primary()) {
+            self.volumes
+                .usage
+                .entry((id.clone(), image.stamp))
+                .and_modify(|usage| usage.size = image.capacity);
+        }
     }
 
     fn connect_copy(&mut self, copy: &MirrorCopy, connection: MirrorConnection) -> Changed {
@@ -123,6 +151,7 @@ impl World {
 
     fn receive_copy(&mut self, copy: &MirrorCopy, connection: MirrorConnection) -> Changed {
         let id = &copy.volume;
+        let is_created = self.here.marked.get(id).is_none_or(|image| image.stamp != copy.stamp);
         match self.here.marked.get(id) {
             Some(image) if image.stamp == copy.stamp && image.replica.epoch >= connection.epoch => {
                 return Ok(());
@@ -147,6 +176,7 @@ impl World {
         }
         image.replica.prepare_to_receive(Device::NEW);
         image.capacity = size;
+        image.is_empty = is_created && copy.new_in.is_some();
         self.connect_copy(copy, connection)
     }
 

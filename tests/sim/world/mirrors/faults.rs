@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use mill_control::leader::transfers::{group_of, new_transfer};
 use mill_drivers::disk::Crash;
+use mill_fsm::mirror::Mirror;
 use mill_fsm::transfer::TransferKind;
 use mill_fsm::{Cluster, DataCommand};
 use mill_model::mirror::DiskState;
@@ -165,10 +166,8 @@ impl World {
     /// Sometimes a person gives up on a primary whose secondary was behind.
     fn force_failover(&mut self, cluster: &Cluster, from: NodeId) -> SimResult {
         let id = data()?;
-        let mirror = cluster.mirror_of(&id).filter(|it| it.pair.primary == from && !it.is_in_sync());
-        let Some(to) = mirror.and_then(|it| it.pair.secondary.filter(|_| it.has_usable_copy())) else {
-            return Ok(());
-        };
+        let mirror = cluster.mirror_of(&id).filter(|it| it.pair.primary == from);
+        let Some(to) = mirror.and_then(Mirror::old_copy).map(|copy| copy.node) else { return Ok(()) };
         self.visit(to);
         if self.here.daemon.is_none() || self.dice.percent(50) {
             return Ok(());

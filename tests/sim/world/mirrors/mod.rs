@@ -88,7 +88,9 @@ impl World {
         }
 
         let now = self.now;
-        let unrest = self.unrest().or_else(|| self.unfinished_mirror_work(&cluster));
+        let has_fault = self.wires.has_cut() || self.machines().any(|machine| machine.stall.is_some());
+        let fault = has_fault.then(|| "a fault lasts".to_owned());
+        let unrest = fault.or_else(|| self.unrest()).or_else(|| self.unfinished_mirror_work(&cluster));
         let operator = self.operator()?;
         if let Some(complaint) = unrest {
             operator.quiet_since = None;

@@ -107,7 +107,7 @@ impl World {
             Operation::AddService => shop.queue = shop.queue.or(Some(Availability::High)),
             Operation::ExemptService => shop.queue = shop.queue.map(|_| Availability::Normal),
             Operation::AddDump => {
-                shop.dump_node = cluster.nodes.get(&pair.primary).map(|it| it.facts.name.clone())
+                shop.dump_node = cluster.nodes.get(&pair.primary).map(|it| it.facts.name.clone());
             }
             Operation::Resize => shop.extra_size = Bytes(shop.extra_size.0 * 2),
             _ => {}

@@ -125,7 +125,8 @@ impl World {
         let lacks_room = |node| self.machine(node).is_some_and(|machine| machine.is_volume_disk_full);
         for mirror in cluster.mirrors.values() {
             let is_stuck = mirror.pair.secondary.is_none_or(lacks_room);
-            if !is_stuck && (!mirror.is_in_sync() || cluster.mirror_needs_change(mirror)) {
+            let is_growing = mirror.volume_ids().any(|id| cluster.coming_size(mirror, &id).is_some());
+            if !is_stuck && (!mirror.is_settled() || is_growing && !lacks_room(mirror.pair.primary)) {
                 return Some(format!("{mirror:?} isn't in sync"));
             }
             let is_connected = |id: VolumeId| {

@@ -37,6 +37,7 @@ const NEW_RESOURCE: u8 = 7;
 const CONNECT: u8 = 10;
 const DISCONNECT: u8 = 11;
 const ATTACH: u8 = 12;
+const RESIZE: u8 = 13;
 const PRIMARY: u8 = 14;
 const SECONDARY: u8 = 15;
 const START_VERIFY: u8 = 17;
@@ -50,6 +51,7 @@ const CONTEXT: u16 = 2;
 const DISK: u16 = 3;
 const NET: u16 = 5;
 const ROLE: u16 = 6;
+const RESIZE_OPTIONS: u16 = 7;
 const STATE: u16 = 8;
 const VERIFY_OPTIONS: u16 = 9;
 const DISCONNECT_OPTIONS: u16 = 12;
@@ -59,8 +61,12 @@ const DETACH_OPTIONS: u16 = 13;
 const TEXT: u16 = 1;
 const FORCE: u16 = 1;
 
-/// An attribute of [`VERIFY_OPTIONS`].
+/// Attributes of [`VERIFY_OPTIONS`].
 const FIRST_SECTOR: u16 = 1;
+const STOP_SECTOR: u16 = 2;
+
+/// An attribute of [`RESIZE_OPTIONS`].
+const ASSUME_CLEAN: u16 = 3;
 
 /// Attributes of [`CONTEXT`].
 const VOLUME: u16 = 1;
@@ -96,8 +102,8 @@ const SECRET_ALGORITHM: u16 = 2;
 const VERIFY_ALGORITHM: u16 = 4;
 const CHECKSUM_ALGORITHM: u16 = 5;
 
-/// A silent peer counts as lost after at most 6 s, and one whose disk hangs after 9 s.
-const NET_SETTINGS: [(u16, u32); 6] = [
+/// A silent peer counts as lost after at most 4 s, and one whose disk hangs after 9 s.
+const NET_SETTINGS: [(u16, u32); 7] = [
     // protocol C: a write is complete when both disks have it.
     (6, 3),
     // connect-int, in seconds
@@ -105,11 +111,14 @@ const NET_SETTINGS: [(u16, u32); 6] = [
     // timeout, in tenths of a second
     (8, 30),
     // ping-int, in seconds
-    (9, 4),
+    (9, 2),
     // ping-timeout, in tenths of a second
     (10, 20),
     // ko-count: timeouts in a row for one request
     (13, 3),
+    // max-buffers, in pages. A copy asks for half as many in each tenth of a second (`drbd_rs_number_requests`), so the default
+    // limits it to 40 MiB/s. This allows c-max-rate, and takes at most 80 MiB while the receiving disk is behind.
+    (14, 20_480),
 ];
 
 /// Replies other than this and the positive results of state changes are errors (linux/drbd.h).
@@ -235,6 +244,19 @@ impl Drbd {
     pub(in crate::volumes) fn verify(self, minor: u32) -> io::Result<()> {
         let whole = |options: Request| options.with(FIRST_SECTOR, &0_u64.to_ne_bytes());
         send("verify", self.request(START_VERIFY, minor).nest(VERIFY_OPTIONS, whole))
+    }
+
+    /// Lets a running comparison end at its next block. The kernel takes the new end, and refuses to begin another.
+    pub(in crate::volumes) fn stop_verifying(self, minor: u32) {
+        let at_once = |options: Request| options.with(STOP_SECTOR, &0_u64.to_ne_bytes());
+        let _ = send("verify", self.request(START_VERIFY, minor).nest(VERIFY_OPTIONS, at_once));
+    }
+
+    /// Enlarges a connected device and its peer to the smaller of their backing devices, a moment after it returns. The new blocks
+    /// aren't copied, so they must be equal.
+    pub(in crate::volumes) fn resize(self, minor: u32) -> io::Result<()> {
+        let clean = |options: Request| options.with(ASSUME_CLEAN, &[1]);
+        send("resize", self.request(RESIZE, minor).nest(RESIZE_OPTIONS, clean))
     }
 
     /// Makes an unconnected device primary, whatever DRBD knows of its data.

@@ -36,6 +36,7 @@ pub(in crate::volumes) struct Resource {
     pub(in crate::volumes) out_of_sync: Bytes,
     /// True if DRBD calls the connected peer up to date, but knows of blocks that differ.
     pub(in crate::volumes) has_differences: bool,
+    pub(in crate::volumes) is_verifying: bool,
     /// As [`metadata::is_ahead`]. `None` if it has no disk.
     pub(in crate::volumes) is_ahead: Option<bool>,
     /// The two ends of its connection, as the kernel has them. `None` if that is closed.
@@ -64,6 +65,7 @@ impl Resource {
             size: Bytes(number(CAPACITY).saturating_mul(super::super::SECTOR_BYTES)),
             out_of_sync,
             has_differences,
+            is_verifying: VERIFYING.contains(&connection(bits)),
             is_ahead: attribute(state, IDENTIFIERS).map(metadata::has_bitmap_identifier),
             addresses: addresses.map(|(own, peer)| (own.to_vec(), peer.to_vec())),
         })
