@@ -11,6 +11,7 @@ use mill_model::{
 };
 
 use crate::alloc::Version;
+use crate::cluster::Cluster;
 use crate::deploy::{DeployKind, Outcome, Target};
 use crate::image_update::ImageCheck;
 use crate::{service_hash, task_hash};
@@ -82,6 +83,20 @@ impl DeployRecord {
             DeployKind::Scale { .. } => self.target.services.iter().all(|service| service.replicas > 0),
             _ => true,
         }
+    }
+}
+
+impl Cluster {
+    /// Returns a project as it runs, or as it ran before it was undeployed.
+    pub fn last_spec(&self, name: &ProjectName) -> Option<ProjectSpec> {
+        let project = self.projects.get(name)?;
+        if !project.services.is_empty() {
+            return Some(project.spec());
+        }
+        let mut history = project.history.iter().rev();
+        let last =
+            history.find(|past| past.outcome == Outcome::Succeeded && past.kind != DeployKind::Undeploy)?;
+        Some(last.target.as_ref().clone())
     }
 }
 

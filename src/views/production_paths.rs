@@ -6,8 +6,6 @@ use mill_fsm::Cluster;
 use mill_model::spec::{MountAccess, NodeMount, Place, paths_overlap, pinned_node};
 use mill_model::{ContainerSpec, ProjectName, ProjectSpec, WorkloadName};
 
-use crate::risks::last_spec;
-
 /// A path of a node, or an export of a file server, that a workload may write and that production uses.
 #[derive(Debug, PartialEq, Eq)]
 pub struct SharedPath {
@@ -20,8 +18,8 @@ pub struct SharedPath {
 /// Compares the target with production's present mounts, and with those at which it has left data.
 pub fn of(cluster: &Cluster, target: &ProjectSpec, production: &ProjectName) -> Vec<SharedPath> {
     let specs: Vec<ProjectSpec> =
-        last_spec(cluster, production).into_iter().chain([cluster.storage_of(production).users]).collect();
-    let deployed = last_spec(cluster, &target.name);
+        cluster.last_spec(production).into_iter().chain([cluster.storage_of(production).users]).collect();
+    let deployed = cluster.last_spec(&target.name);
 
     let mut shared = vec![];
     for (name, container, place) in target.workloads() {

@@ -15,11 +15,10 @@ use mill_model::{
     ContainerSpec, ImageRef, NodeName, ProjectName, ProjectSpec, ServiceSpec, VolumeId, WorkloadName,
 };
 
-use crate::risks::last_spec;
 use crate::{exposure, projects};
 
 pub fn of(cluster: &Cluster, project: &ProjectName, here: &NodeName) -> DeployedProject {
-    let spec = last_spec(cluster, project);
+    let spec = cluster.last_spec(project);
     let workloads = || spec.iter().flat_map(ProjectSpec::workloads);
     let own = cluster.volumes.iter().filter(|(id, volume)| id.project == *project && !volume.is_deleted);
     let named: Vec<_> = own.filter(|(_, it)| it.owner.is_none() && it.directory.is_none()).collect();

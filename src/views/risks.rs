@@ -1,17 +1,17 @@
 //! Warns of a deploy's effects on secrets and on the nodes' network.
 
 use mill_api::plan::{Warning, WarningCode};
-use mill_fsm::{Cluster, DeployKind, Outcome};
+use mill_fsm::Cluster;
 use mill_model::spec::EnvVar;
 use mill_model::spec::NetworkMode;
 use mill_model::template::Part;
-use mill_model::{ContainerSpec, ProjectName, ProjectSpec, ServiceSpec};
+use mill_model::{ContainerSpec, ProjectSpec, ServiceSpec};
 
 use crate::plan::Notes;
 
 /// Returns the warnings for the services and tasks that `target` adds or changes.
 pub fn of(cluster: &Cluster, target: &ProjectSpec) -> Notes {
-    let last = last_spec(cluster, &target.name);
+    let last = cluster.last_spec(&target.name);
     let mut notes = Notes::new();
     for (name, container, _) in target.workloads() {
         let before = last.iter().flat_map(ProjectSpec::workloads).find(|(old, ..)| *old == name);
@@ -30,18 +30,6 @@ pub fn of(cluster: &Cluster, target: &ProjectSpec) -> Notes {
         notes.insert(name.clone(), warnings);
     }
     notes
-}
-
-/// The project as it runs, or as it ran before it was undeployed.
-pub fn last_spec(cluster: &Cluster, name: &ProjectName) -> Option<ProjectSpec> {
-    let project = cluster.projects.get(name)?;
-    if !project.services.is_empty() {
-        return Some(project.spec());
-    }
-    let mut history = project.history.iter().rev();
-    let last =
-        history.find(|past| past.outcome == Outcome::Succeeded && past.kind != DeployKind::Undeploy)?;
-    Some(last.target.as_ref().clone())
 }
 
 /// Finds variables that had a secret and are now plain text, as after `PASSWORD=` in a copy of `.env.example`.

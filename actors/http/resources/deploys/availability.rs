@@ -9,7 +9,6 @@ use mill_model::ProjectSpec;
 use mill_model::availability::FailureCause;
 use mill_model::spec::is_disposable;
 use mill_views::availability::broken_by;
-use mill_views::risks::last_spec;
 
 use super::apply::DeployIntent;
 use crate::caller::Caller;
@@ -61,7 +60,7 @@ pub(super) fn check(
 
 /// An old checkout and a client of Mill 0.3 both leave the setting out.
 fn refuse_silent_drop(cluster: &Cluster, target: &ProjectSpec) -> Result<(), ApiError> {
-    let Some(last) = last_spec(cluster, &target.name) else { return Ok(()) };
+    let Some(last) = cluster.last_spec(&target.name) else { return Ok(()) };
     let is_silent = target.services.iter().all(|service| service.availability.is_none());
     let mut required = last.services.iter().filter(|service| service.requires_high_availability());
     let is_dropped = |name| target.service(name).map_or(is_silent, |service| service.availability.is_none());
@@ -105,7 +104,7 @@ fn refuse_mirrored_standby(target: &ProjectSpec) -> Result<(), ApiError> {
 
 fn with_present_requirements(cluster: &Cluster, target: &Arc<ProjectSpec>) -> Arc<ProjectSpec> {
     let mut target = Arc::clone(target);
-    for present in last_spec(cluster, &target.name).into_iter().flat_map(|spec| spec.services) {
+    for present in cluster.last_spec(&target.name).into_iter().flat_map(|spec| spec.services) {
         if present.requires_high_availability()
             && let Some(service) =
                 Arc::make_mut(&mut target).services.iter_mut().find(|it| it.name == present.name)

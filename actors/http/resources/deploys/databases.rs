@@ -26,7 +26,7 @@ pub(super) fn keep(
     target: &mut ProjectSpec,
 ) -> Result<Vec<Warning>, ApiError> {
     // The data of a project that is down has followed its last config.
-    let Some(present) = mill_views::risks::last_spec(cluster, &project.name) else { return Ok(vec![]) };
+    let Some(present) = cluster.last_spec(&project.name) else { return Ok(vec![]) };
     let options: Vec<String> = services.iter().map(|name| format!(" --service {name}")).collect();
     let hint =
         format!("`mill rollback {}{} --to {to} --exact` returns that too", project.name, options.concat());

@@ -81,7 +81,7 @@ pub(super) fn deployed_specs(cluster: &Cluster, project: &ProjectName) -> Vec<Pr
     for container in recorded.containers_mut() {
         container.options.mounts.retain(|mount| mount.volume.is_some());
     }
-    running.into_iter().chain(mill_views::risks::last_spec(cluster, project)).chain([recorded]).collect()
+    running.into_iter().chain(cluster.last_spec(project)).chain([recorded]).collect()
 }
 
 /// Refuses the new mounts that only an admin may add.

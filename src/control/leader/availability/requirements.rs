@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use mill_fsm::{Cluster, Step};
 use mill_model::{NodeId, ProjectSpec, ServiceSpec};
 
-use super::{Layout, Loss};
+use super::{Layout, Loss, Obstacle};
 use crate::leader::DownNodes;
 
 /// Returns true if any service of the cluster requires high availability.
@@ -27,6 +27,8 @@ pub fn unmet(layout: &Layout<'_>, voters: &BTreeSet<NodeId>) -> Vec<Loss> {
 }
 
 /// Lists the requirements that a deploy would break: its own, and those of other projects for lack of room.
+///
+/// A project that doesn't meet its requirement now, as after the removal of a dead node, must still take a fix.
 pub fn broken_by(
     cluster: &Cluster,
     down: &DownNodes,
@@ -38,12 +40,24 @@ pub fn broken_by(
         return vec![];
     }
     let none = DownNodes::new();
-    let before = Layout::new(cluster, &none).losses(voters);
-    let is_new = |loss: &Loss| {
-        loss.workload.project == target.name
-            || before.iter().all(|old| (&old.workload, old.node) != (&loss.workload, loss.node))
+    let before = unmet(&Layout::new(cluster, &none), voters);
+    let was_required = cluster
+        .last_spec(&target.name)
+        .is_some_and(|last| last.services.iter().any(ServiceSpec::requires_high_availability));
+    let existed = |loss: &Loss| {
+        let mut old = before.iter().filter(|old| old.workload == loss.workload);
+        match loss.obstacle {
+            _ if loss.workload.project != target.name => old.any(|old| old.node == loss.node),
+            // No config changes the number of voters, so this holds for new and stopped services too.
+            Obstacle::NoQuorum => was_required,
+            // The deploy may choose other nodes for the replicas.
+            Obstacle::NoNode(_) => {
+                old.any(|old| matches!(old.obstacle, Obstacle::NoNode(_) | Obstacle::NotRunning))
+            }
+            _ => old.any(|old| old.obstacle == loss.obstacle),
+        }
     };
     let mut losses = unmet(&Layout::new(cluster, &none).after_deploy(down, target, steps), voters);
-    losses.retain(is_new);
+    losses.retain(|loss| !existed(loss));
     losses
 }

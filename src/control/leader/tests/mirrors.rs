@@ -10,9 +10,10 @@ use mill_fsm::{DataCommand, DataRefusal, Rejected};
 use mill_model::availability::Availability;
 use mill_model::limits::MIRROR_SIZE_MIN;
 use mill_model::reboot::RebootEffect;
+use mill_model::spec::UpdateOrder;
 use mill_model::{Bytes, ServiceSpec, TransferId, VolumeId};
 
-use super::super::availability::{Layout, Obstacle};
+use super::super::availability::{Layout, Obstacle, requirements};
 use super::super::transfers::{group_of, new_transfer};
 use super::volumes::{deploy, mounting, three_nodes};
 use super::*;
@@ -175,6 +176,28 @@ fn replacements_leave_the_room_that_the_secondary_keeps() {
 
     step(&mut world, 2, MirrorStep::Promote);
     assert_eq!(world.spread("shop/a"), [(2, 1)].into());
+}
+
+#[test]
+fn cluster_that_has_lost_a_node_takes_a_fix_but_nothing_worse() {
+    let mut world = in_sync();
+    world.apply(Command::RemoveNode(NodeId(3))).unwrap();
+    let refusals = |world: &World, services: Vec<ServiceSpec>| {
+        let target = project("shop", services, vec![]);
+        let steps = world.cluster.preview(&target, DeployKind::Deploy, &BTreeSet::new());
+        let voters = world.cluster.nodes.keys().copied().collect();
+        let losses = requirements::broken_by(&world.cluster, &world.down, &voters, &target, &steps);
+        losses.into_iter().map(|loss| loss.obstacle).collect::<Vec<_>>()
+    };
+    let fixed = reserving(database(Availability::High), 100);
+    let mut once = ServiceSpec { availability: Some(Availability::High), ..service("once", "once", 1, &[]) };
+    once.update.order = UpdateOrder::StopFirst;
+    assert_eq!(refusals(&world, vec![fixed.clone()]), []);
+    assert_eq!(refusals(&world, vec![fixed.clone(), once]), [Obstacle::RunsOnce]);
+
+    world.begin(&project("shop", vec![], vec![]), DeployKind::Undeploy);
+    rest(&mut world);
+    assert_eq!(refusals(&world, vec![fixed]), []);
 }
 
 #[test]
