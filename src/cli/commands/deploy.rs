@@ -98,6 +98,9 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &DeployA
     let started =
         readiness::services_of(&deployment.spec, |it| it.container.follows_docker() && !args.detach);
     readiness::wait(ui, &api, &started, Patience::default()).await?;
+    if !args.detach {
+        crate::deploy_report::mirrors::wait(ui, &api, &deployment.spec, &deploy).await?;
+    }
     addresses::recorded_preview(&api, &deployment).await?;
     crate::deploy_report::maintenance::remind(ui, &api, &deployment.spec.name).await?;
     dns_records::check(ui, &api, invocation, &deployment).await

@@ -86,6 +86,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &UpArgs)
     let timeout = args.options.timeout();
     let services = readiness::services_of(&deployment.spec, |_| true);
     readiness::wait(ui, &api, &services, Patience { timeout, ..Patience::default() }).await?;
+    deploy_report::mirrors::wait(ui, &api, &deployment.spec, &deploy).await?;
     let closed = ports::check(ui, &api, &deployment.spec).await?;
     known.remember();
     // Without an environment, scripts expect the deploy's outcome as the last line.

@@ -3,5 +3,6 @@
 pub(crate) mod addresses;
 pub(crate) mod dns_records;
 pub(crate) mod maintenance;
+pub(crate) mod mirrors;
 pub(crate) mod ports;
 pub(crate) mod reachability;

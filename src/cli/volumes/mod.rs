@@ -2,6 +2,7 @@
 
 pub(crate) mod backups;
 pub(crate) mod directory_import;
+pub(crate) mod mirrors;
 pub(crate) mod recovery;
 pub(crate) mod seeds;
 pub(crate) mod transfer;

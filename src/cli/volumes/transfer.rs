@@ -4,10 +4,12 @@ use std::time::Duration;
 
 use mill_api::Api;
 use mill_api::transfers::{GET, Transfer, TransferKind, TransferQuery, TransferRequest, TransferState};
+use mill_api::volumes::Volume;
 use mill_model::VolumeId;
 use mill_model::text::space;
 use tokio::time::{Instant, sleep};
 
+use super::mirrors;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::follow::interrupted;
@@ -81,7 +83,11 @@ pub(crate) async fn follow(
         }
         let stage = match transfer.state {
             TransferState::Failed | TransferState::Cancelled => return Err(failure(&transfer)),
-            TransferState::Done if transfer.starting.is_empty() => return Ok(transfer),
+            TransferState::Done if transfer.starting.is_empty() => {
+                let is_meant = |it: &Volume| it.project == id.project && transfer.volumes.contains(&it.name);
+                mirrors::wait_or_warn(ui, api, mirrors::STALLED_AFTER, is_meant).await?;
+                return Ok(transfer);
+            }
             TransferState::Done => Some(format!("starting {} on {}", list(&transfer.starting), transfer.to)),
             _ if transfer.reason.is_some() => {
                 transfer.reason.as_ref().map(|reason| format!("waiting: {reason}"))

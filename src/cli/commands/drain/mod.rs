@@ -1,5 +1,6 @@
 //! `mill drain`, `resume`, `remove`, `leave`: nodes that are to do less.
 
+mod mirrors;
 mod replacements;
 mod volume_loss;
 
@@ -38,7 +39,8 @@ const NAMES_SHOWN: usize = 5;
 /// Move all workloads off a node and stop scheduling on it
 ///
 /// Replacement replicas start on other nodes first, as in a rolling update. Tasks run to completion. Volumes move with
-/// their services, as with `mill volume move`. Once the node is empty, the command waits up to 90 seconds for the moved
+/// their services, as with `mill volume move`. A mirror on the node is copied to another, and its volume has no automatic
+/// failover meanwhile. Once the node is empty, the command waits up to 90 seconds for the moved
 /// services to be healthy. Ctrl-C leaves the drain running; use `mill resume` to cancel it.
 #[derive(Debug, Args)]
 pub(crate) struct DrainArgs {
@@ -262,26 +264,26 @@ async fn empty(
     let (mut said, mut said_at) = (String::new(), Some(begun));
     loop {
         match look(api, name).await {
-            Ok((node, left, volumes))
-                if left.is_empty() && volumes.iter().all(|volume| volume.moving_to.is_none()) =>
-            {
-                stuck(&volumes).try_for_each(|reason| ui.say(&reason))?;
-                return Ok(DrainOutcome::Nothing(Box::new(node)));
-            }
-            Ok((_, left, volumes)) => {
+            Ok(Contents { node, allocs: left, volumes, mirrored }) => {
+                let reasons = || stuck(&volumes).chain(mirrors::staying(&mirrored));
                 let moving = volumes.iter().filter_map(|it| {
                     let trouble = it.stuck.as_ref().map(|reason| format!("; {reason}")).unwrap_or_default();
                     Some(format!("the volume {} (moves to {}{trouble})", it.id(), it.moving_to.as_ref()?))
                 });
+                let allocs = left.iter().map(|alloc| alloc.id.to_string());
                 let names =
-                    list(&left.iter().map(|alloc| alloc.id.to_string()).chain(moving).collect::<Vec<_>>());
+                    list(&allocs.chain(moving).chain(mirrors::leaving(&mirrored)).collect::<Vec<_>>());
+                if names.is_empty() {
+                    reasons().try_for_each(|reason| ui.say(&reason))?;
+                    return Ok(DrainOutcome::Nothing(Box::new(node)));
+                }
                 if names != said {
                     ui.say(&format!("still on {name}: {names}"))?;
                     (said, said_at) = (names, Some(Instant::now()));
                 }
                 if said_at.is_some_and(|at| at.elapsed() >= EXPLAINED_AFTER) {
                     said_at = None;
-                    for reason in why(api, &left).await.into_iter().chain(stuck(&volumes)) {
+                    for reason in why(api, &left).await.into_iter().chain(reasons()) {
                         ui.say(&reason)?;
                     }
                 }
@@ -326,8 +328,16 @@ fn stuck(volumes: &[Volume]) -> impl Iterator<Item = String> {
     })
 }
 
-/// A node, what runs there, and its volumes.
-async fn look(api: &Api, name: &NodeName) -> Result<(Node, Vec<Alloc>, Vec<Volume>), ClientError> {
+/// A node, and what is left on it.
+struct Contents {
+    node: Node,
+    allocs: Vec<Alloc>,
+    volumes: Vec<Volume>,
+    /// The volumes of other nodes of which it has a copy.
+    mirrored: Vec<Volume>,
+}
+
+async fn look(api: &Api, name: &NodeName) -> Result<Contents, ClientError> {
     let gone = || {
         let gone = mill_api::ApiError::new(Code::NotFound, format!("there is no node `{name}` any more"));
         ClientError::Refused(Box::new(gone))
@@ -337,9 +347,10 @@ async fn look(api: &Api, name: &NodeName) -> Result<(Node, Vec<Alloc>, Vec<Volum
     let mut mine = allocs;
     mine.retain(|alloc| alloc.node == *name && !alloc.phase.is_terminal());
     mine.sort_by(|a, b| (&a.workload, &a.id).cmp(&(&b.workload, &b.id)));
-    let mut volumes = api.volumes().await?;
+    let (mirrored, mut volumes): (_, Vec<_>) =
+        api.volumes().await?.into_iter().partition(|volume| mirrors::is_on(volume, name));
     volumes.retain(|volume| volume.node == *name && !volume.node_removed && volume.directory.is_none());
-    Ok((node, mine, volumes))
+    Ok(Contents { node, allocs: mine, volumes, mirrored })
 }
 
 fn list(names: &[String]) -> String {

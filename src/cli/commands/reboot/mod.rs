@@ -10,6 +10,7 @@ use clap::{ArgGroup, Args};
 use mill_api::allocs::AllocQuery;
 use mill_api::nodes::{DRAIN_STATELESS, REBOOT_FORECAST, RebootForecast};
 use mill_api::status::Status;
+use mill_api::volumes::Volume;
 use mill_api::{Api, ClientError, Code};
 use mill_model::{Failure, NodeName, Phase, Workload};
 use tokio::time::{sleep, timeout};
@@ -21,7 +22,8 @@ use crate::invocation::Invocation;
 use crate::machines::selection::{self, SshArgs, Target};
 use crate::machines::{interruptible, join_names, wait};
 use crate::project::run_state::{self, RunOptions};
-use crate::ui::{Ui, count};
+use crate::ui::{Ui, count, duration};
+use crate::volumes::mirrors;
 
 /// A user who has pressed Ctrl-C waits for the resume.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(10);
@@ -32,9 +34,8 @@ const LOGIN_INTERVAL: Duration = Duration::from_secs(7);
 /// Reboot nodes over SSH, one at a time
 ///
 /// Moves each node's stateless replicas to other nodes and waits for its tasks. Mirrored volumes switch to their second
-/// node. Other volumes stay in place, so their services pause during the reboot; the command lists them and asks first.
-/// It reboots the leader last, and refuses to
-/// reboot a node that the quorum depends on. After each node, it waits until the cluster is as healthy as before, and
+/// node, once they are in sync. Other volumes stay in place, so their services pause during the reboot; the command lists
+/// them and asks first. It reboots the leader last, and refuses to reboot a node that the quorum depends on. After each node, it waits until the cluster is as healthy as before, and
 /// stops at the first problem.
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("which").args(["nodes", "all"]).required(true))]
@@ -47,7 +48,7 @@ pub(crate) struct RebootArgs {
     #[arg(long)]
     all: bool,
 
-    /// Time limit for each step on a node: moving its work, booting, and becoming healthy
+    /// Time limit for each step on a node: moving its work, booting, becoming healthy, and each tenth of a mirror's copy
     #[arg(long, value_name = "TIME", default_value = "15m", value_parser = humantime::parse_duration)]
     timeout: Duration,
 
@@ -83,10 +84,14 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &RebootA
     targets.iter().try_for_each(check_machine)?;
     selection::put_leader_last(&mut targets, &status);
     let mut run = Run { api, args, accepted: BTreeSet::new(), drained: None, rebooted: vec![] };
+    // The forecast for a mirror that is catching up would be a pause.
+    let names: Vec<&NodeName> = targets.iter().map(|target| &target.node.name).collect();
+    run.wait_for_mirrors(ui, &names).await?;
+    let volumes = run.api.volumes().await?;
     for Target { node, .. } in &targets {
         let forecast = run.forecast(&node.name).await?;
         let is_only_primary = quorum::is_only_primary(&status.nodes, &node.name);
-        ui.say(&notice::describe(&node.name, &forecast, is_only_primary))?;
+        ui.say(&notice::describe(&node.name, &forecast, &volumes, is_only_primary))?;
         run.accepted.extend(notice::interrupted_services(&forecast).cloned());
     }
     ui.say("a node's own address is unreachable while it reboots; the names in `mill domain list` leave it first")?;
@@ -127,13 +132,35 @@ impl Run<'_> {
         while let Some(pending) = targets.get_mut(self.rebooted.len()..) {
             selection::put_leader_last(pending, &status);
             let Some(target) = pending.first() else { break };
+            self.wait_for_mirrors(ui, &[&target.node.name]).await?;
             self.drain(ui, &target.node.name, &status).await?;
             self.reboot(ui, target).await?;
             self.start_exited(ui, &status).await?;
+            self.wait_for_mirrors(ui, &[&target.node.name]).await?;
             status = wait::recovery(ui, &self.api, &status, self.args.timeout, |_| None).await?;
             ui.say(&format!("{}: back and healthy", target.node.name))?;
         }
         Ok(())
+    }
+
+    /// Waits for the mirrors that are catching up from or to these nodes. Like other earlier problems, theirs don't block maintenance.
+    async fn wait_for_mirrors(&self, ui: &mut Ui<'_>, nodes: &[&NodeName]) -> Result<(), CliError> {
+        let is_meant = |volume: &Volume| {
+            let secondary = volume.mirror.as_ref().and_then(|mirror| mirror.node.as_ref());
+            nodes.iter().any(|node| volume.node == **node || secondary == Some(node))
+        };
+        let list = async || Ok(self.api.volumes().await?);
+        let behind = mirrors::wait(ui, self.args.timeout, list, is_meant).await?;
+        match behind.iter().find(|volume| volume.mirror.as_ref().is_some_and(|it| it.problem.is_none())) {
+            Some(volume) => Err(CliError::new(Exit::Failed, format!("gave up waiting for {}", volume.id()))
+                .because(format!(
+                    "{}, with no progress for {}",
+                    mirrors::describe(volume),
+                    duration(self.args.timeout)
+                ))
+                .hint("a large volume may need a longer `--timeout`")),
+            None => Ok(()),
+        }
     }
 
     /// Starts the services that ran before, and whose restart policy leaves them stopped after a boot.

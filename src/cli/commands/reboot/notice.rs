@@ -1,6 +1,7 @@
 //! Puts the forecast for a reboot into words.
 
 use mill_api::nodes::RebootForecast;
+use mill_api::volumes::Volume;
 use mill_model::reboot::{RebootEffect, RebootImpact};
 use mill_model::{NodeName, Workload};
 
@@ -15,8 +16,19 @@ pub(super) fn interrupted_services(forecast: &RebootForecast) -> impl Iterator<I
     forecast.workloads.iter().filter(is_interrupted).map(|impact| &impact.workload)
 }
 
-pub(super) fn describe(node: &NodeName, forecast: &RebootForecast, is_only_primary: bool) -> String {
+pub(super) fn describe(
+    node: &NodeName,
+    forecast: &RebootForecast,
+    volumes: &[Volume],
+    is_only_primary: bool,
+) -> String {
     let mut lines: Vec<String> = forecast.workloads.iter().filter_map(describe_impact).collect();
+    let has_copy = |volume: &&Volume| {
+        let secondary = volume.mirror.as_ref().and_then(|mirror| mirror.node.as_ref());
+        secondary.is_some_and(|secondary| secondary == node || volume.node == *node)
+    };
+    let single = |volume: &Volume| format!("{} has one copy until the node is back and in sync", volume.id());
+    lines.extend(volumes.iter().filter(has_copy).map(single));
     if is_only_primary {
         lines.push("the cluster can't accept changes, because this is its only primary".to_owned());
     }
@@ -83,7 +95,7 @@ mod tests {
         };
         let node = "one".parse().unwrap();
         assert_eq!(
-            describe(&node, &forecast, false),
+            describe(&node, &forecast, &[], false),
             "one:\n  shop/db pauses: its volume stays on the node\n  shop/gpu runs with fewer replicas: no other node can \
              run it\n  shop/report is a running task, which the reboot waits for"
         );
