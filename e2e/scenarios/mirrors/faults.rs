@@ -44,7 +44,7 @@ pub(super) fn run(machine: &Machine, guests: Vec<Guest>) -> Result<(), Failed> {
 fn primary_loses_power(shop: &mut Shop, roles: Roles) -> Result<(), Failed> {
     let begun = Instant::now();
     shop.guests[roles.primary].cut_power()?;
-    is_served_by(shop, roles.secondary)?;
+    shop.is_served_by(roles.secondary)?;
     say(&format!("    the failover took {:.1?}", begun.elapsed()))
 }
 
@@ -58,7 +58,7 @@ fn connection_ends_during_a_flush(shop: &mut Shop, roles: Roles) -> Result<(), F
         shop.guests[roles.primary].shell("! grep cs:Connected /proc/drbd").map(PollResult::Yes)
     })?;
     shop.guests[roles.primary].delay_flushes(Duration::ZERO)?;
-    is_served_by(shop, roles.primary)?;
+    shop.is_served_by(roles.primary)?;
     shop.guests[roles.secondary].cut_power()
 }
 
@@ -74,13 +74,13 @@ fn secondary_fails_before_a_blackout(shop: &mut Shop, roles: Roles) -> Result<()
 fn primary_is_cut_off(shop: &mut Shop, roles: Roles) -> Result<(), Failed> {
     let primary = &shop.guests[roles.primary];
     primary.cut_off_from(&shop.guests)?;
-    is_served_by(shop, roles.secondary)?;
+    shop.is_served_by(roles.secondary)?;
     primary.reconnect()
 }
 
 fn primary_loses_its_disk(shop: &mut Shop, roles: Roles) -> Result<(), Failed> {
     shop.guests[roles.primary].fail_disk()?;
-    is_served_by(shop, roles.secondary)?;
+    shop.is_served_by(roles.secondary)?;
     shop.guests[roles.primary].cut_power()
 }
 
@@ -93,7 +93,7 @@ fn primary_fails_before_a_blackout(shop: &mut Shop, roles: Roles) -> Result<(), 
     shop.guests.iter_mut().try_for_each(Guest::power_on)?;
     advises(shop, &format!("`mill volume failover {VOLUME}` continues on"))?;
     shop.mill()?.ok(&["volume", "failover", VOLUME, "--yes"])?;
-    is_served_by(shop, roles.secondary)?;
+    shop.is_served_by(roles.secondary)?;
     until("the old data is set aside", RECOVERS_WITHIN, || {
         shop.guests[roles.primary]
             .shell("ls -d /var/lib/mill/volumes/shop/data.before-failover-*")
@@ -127,7 +127,7 @@ fn both_are_restored(shop: &mut Shop, roles: Roles) -> Result<(), Failed> {
     shop.serves()?;
     shop.guests[roles.primary].restore_snapshot()?;
     shop.guests[roles.primary].power_on()?;
-    is_served_by(shop, roles.secondary)
+    shop.is_served_by(roles.secondary)
 }
 
 /// Damages a part of the image that has no data yet, and turns the clock to the weekly comparison.
@@ -156,16 +156,7 @@ fn fail_disk_unreported(shop: &Shop, roles: Roles, node: usize) -> Result<(), Fa
         shop.guests[node].shell("grep ds:Diskless /proc/drbd").map(PollResult::Yes)
     })?;
     // Without its own disk, a primary still writes to its peer, but fails each flush.
-    if node == roles.primary { Ok(()) } else { is_served_by(shop, roles.primary) }
-}
-
-fn is_served_by(shop: &Shop, node: usize) -> Result<(), Failed> {
-    let begun = Instant::now();
-    // The old primary may serve for a moment longer.
-    while shop.serves()? != node {
-        expect(begun.elapsed() < RECOVERS_WITHIN, "the right node serves", node)?;
-    }
-    Ok(())
+    if node == roles.primary { Ok(()) } else { shop.is_served_by(roles.primary) }
 }
 
 fn advises(shop: &Shop, advice: &str) -> Result<(), Failed> {

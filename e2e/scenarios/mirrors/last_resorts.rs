@@ -1,10 +1,8 @@
 //! Tries the commands for a mirror's node that leaves permanently: `mill clean`, and `mill remove` in the middle of a comparison.
 
-use super::{RECOVERS_WITHIN, Roles, Shop, VOLUME};
+use super::{DATA, RECOVERS_WITHIN, Roles, Shop, VOLUME};
 use crate::harness::until::closely;
 use crate::harness::{Failed, PollResult, until};
-
-const DATA: &str = "/var/lib/mill/volumes/shop/data";
 
 pub(super) fn run(shop: &mut Shop) -> Result<(), Failed> {
     let roles = shop.recover()?;

@@ -1,7 +1,7 @@
 //! Takes a volume that is in use through the life of a mirror: its creation, growth, a backup, a restore, switches and its removal.
 
 use super::super::snapshots::create_store;
-use super::{RECOVERS_WITHIN, Roles, Shop, VOLUME, last_resorts};
+use super::{DATA, RECOVERS_WITHIN, Roles, Shop, VOLUME, last_resorts};
 use crate::harness::failed::expect;
 use crate::harness::guest::Guest;
 use crate::harness::json::Fields as _;
@@ -9,13 +9,12 @@ use crate::harness::ledger::{Database, Ledger};
 use crate::harness::world::settled;
 use crate::harness::{Context as _, Failed, Machine, PollResult, until};
 
-const DATA: &str = "/var/lib/mill/volumes/shop/data";
-
 pub(super) fn run(machine: &Machine, guests: Vec<Guest>) -> Result<(), Failed> {
     let mut shop = Shop::new(Database::Program, guests);
     shop.deploy("normal", r#"size="32M""#)?;
     let replica = replica(&shop)?;
     shop.deploy("high", r#"size="32M""#)?;
+    shop.is_protected("the deploy has waited for the first mirror")?;
     shop.recover()?;
     expect(self::replica(&shop)? == replica, "the service runs on while it gets its mirror", &replica)?;
 
@@ -59,6 +58,7 @@ fn restores_a_backup(shop: &mut Shop, roles: Roles) -> Result<(), Failed> {
     primary.mill.run(&["volume", "backup", VOLUME])?;
     primary.shell(&format!("echo later >{DATA}/note"))?;
     primary.mill.ok(&["volume", "restore", VOLUME, "--yes"])?;
+    shop.is_protected("the restore has waited for the mirror")?;
     until("the backup is restored", RECOVERS_WITHIN, || {
         primary.shell(&format!("grep -x saved {DATA}/note")).map(PollResult::Yes)
     })?;
@@ -81,6 +81,8 @@ fn switches_and_leaves_a_drained_node(shop: &mut Shop, roles: Roles) -> Result<(
 
     let drained = shop.guests[switched.primary].name();
     mill.ok(&["drain", &drained])?;
+    let volume = shop.is_protected("the drain has waited for the mirror")?;
+    expect(volume["mirror"]["node"] != drained, "another node has the mirror", &volume)?;
     until("the drained node has no copy", RECOVERS_WITHIN, || {
         shop.guests[switched.primary].shell(&format!("! test -e {DATA}.img")).map(PollResult::Yes)
     })?;

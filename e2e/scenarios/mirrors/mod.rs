@@ -3,17 +3,19 @@
 mod faults;
 mod last_resorts;
 mod life_cycle;
+mod protection;
 mod random_faults;
 
 use std::fs;
 use std::io::{self, Write as _};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
 use super::transfers::text;
 use super::{Scenario, ScenarioSetup};
 use crate::harness::cli::Mill;
+use crate::harness::failed::expect;
 use crate::harness::guest::Guest;
 use crate::harness::json::Fields as _;
 use crate::harness::ledger::{Database, Ledger};
@@ -25,7 +27,13 @@ pub(super) const FAULTS: Scenario =
 pub(super) const LIFE_CYCLE: Scenario =
     Scenario { name: "mirror_life_cycle", setup: ScenarioSetup::Guests(life_cycle::run) };
 
+pub(super) const PROTECTION: Scenario =
+    Scenario { name: "mirror_stays_in_sync", setup: ScenarioSetup::Guests(protection::run) };
+
 const VOLUME: &str = "shop/data";
+
+/// The mount point of [`VOLUME`]. Its image and its other files lie beside it.
+const DATA: &str = "/var/lib/mill/volumes/shop/data";
 
 /// Time limit for a recovery with up to two boots. Three emulated kernels share the cores with other scenarios.
 const RECOVERS_WITHIN: Duration = Duration::from_secs(240);
@@ -61,7 +69,13 @@ impl Shop {
 
     /// `size` is that of `data`, or empty.
     fn deploy(&self, availability: &str, size: &str) -> Result<(), Failed> {
+        self.deploy_with(availability, size, "")
+    }
+
+    /// `rest` has further services, which may share `wal`.
+    fn deploy_with(&self, availability: &str, size: &str, rest: &str) -> Result<(), Failed> {
         let image = self.guests[0].image("hello:v1");
+        let is_shared = !rest.is_empty();
         let config = format!(
             r#"project "shop"
 service "db" {{
@@ -70,9 +84,10 @@ service "db" {{
     network "host"
     availability "{availability}"
     volume "data" path="/data" {size}
-    volume "wal" path="/wal" size="32M"
+    volume "wal" path="/wal" size="32M" shared=#{is_shared}
     stop drain="0s"
-}}"#
+}}
+{rest}"#
         );
         let file = self.mill()?.home().join("mill.kdl");
         fs::write(&file, config).or_fail("a config file")?;
@@ -84,10 +99,26 @@ service "db" {{
         all.list("")?.iter().find(|volume| volume["name"] == "data").cloned().or_fail("the volume")
     }
 
+    /// Returns the volume if its mirror is in sync at this moment.
+    fn is_protected(&self, expectation: &str) -> Result<Value, Failed> {
+        let volume = self.volume()?;
+        expect(volume["mirror"]["in_sync"] == true, expectation, &volume)?;
+        Ok(volume)
+    }
+
     /// Returns the index of the node that takes writes and has all earlier ones.
     pub(crate) fn serves(&self) -> Result<usize, Failed> {
         let address = self.ledger.check(RECOVERS_WITHIN)?;
         self.guests.iter().position(|guest| guest.address() == address).or_fail("a guest")
+    }
+
+    fn is_served_by(&self, node: usize) -> Result<(), Failed> {
+        let begun = Instant::now();
+        // The old primary may serve for a moment longer.
+        while self.serves()? != node {
+            expect(begun.elapsed() < RECOVERS_WITHIN, "the right node serves", node)?;
+        }
+        Ok(())
     }
 
     /// Boots the nodes that are off, and waits until the project would survive the next failure.

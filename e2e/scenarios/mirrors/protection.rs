@@ -1,0 +1,126 @@
+//! Changes a protected project in the ways that must keep its mirror in sync, and then lets its nodes fail.
+
+use super::{DATA, RECOVERS_WITHIN, Roles, Shop};
+use crate::harness::failed::expect;
+use crate::harness::guest::Guest;
+use crate::harness::ledger::Database;
+use crate::harness::{Context as _, Failed, Machine, PollResult, until};
+
+const FILES: &str = "/var/lib/mill/volumes/shop/files";
+
+/// The part of a new volume of 1 GiB that its first copy may read. Its empty file system takes 33 MiB at most.
+const FIRST_COPY_KIB_MAX: u64 = 64 << 10;
+
+pub(super) fn run(_: &Machine, guests: Vec<Guest>) -> Result<(), Failed> {
+    let mut shop = Shop::new(Database::Program, guests);
+    shop.deploy("high", r#"size="32M""#)?;
+    shop.is_protected("a new volume is protected when its service starts")?;
+    let roles = shop.recover()?;
+    let connection = marks(&shop, roles)?;
+
+    let uploads = uploads(&shop);
+    shop.deploy_with("high", r#"size="32M""#, &uploads)?;
+    copies_only_the_data_of_a_new_volume(&shop, roles)?;
+    shop.deploy_with("high", r#"size="96M""#, &uploads)?;
+    has_grown(&shop.guests[roles.primary])?;
+    shop.mill()?.ok(&["undeploy", "shop", "--yes"])?;
+    shop.deploy_with("high", r#"size="96M""#, &uploads)?;
+    shop.recover()?;
+    expect(marks(&shop, roles)? == connection, "the mirror has never disconnected", &connection)?;
+    has_equal_images(&shop, roles)?;
+
+    survives_a_power_cut(&mut shop, roles)?;
+    let roles = shop.recover()?;
+    continues_with_a_full_disk(&mut shop, roles)?;
+    let roles = shop.recover()?;
+    halts_without_losing_its_cache(&shop, roles)
+}
+
+/// A service that shares a volume of the database, has a new one, and takes 10 s to stop.
+fn uploads(shop: &Shop) -> String {
+    let image = shop.guests[0].image("hello:v1");
+    format!(
+        r#"service "uploads" {{
+    image "{image}"
+    command "stubborn"
+    network "host"
+    availability "high"
+    volume "wal" path="/wal" size="32M" shared=#true
+    volume "files" path="/files" size="1G"
+    stop drain="0s" grace="10s"
+}}"#
+    )
+}
+
+/// Each new connection changes them.
+fn marks(shop: &Shop, roles: Roles) -> Result<[String; 2], Failed> {
+    let mark = |node: usize| shop.guests[node].shell(&format!("cat {DATA}.mirror"));
+    Ok([mark(roles.primary)?, mark(roles.secondary)?])
+}
+
+fn copies_only_the_data_of_a_new_volume(shop: &Shop, roles: Roles) -> Result<(), Failed> {
+    let most_read = r"grep -o 'dr:[0-9]*' /proc/drbd | cut -d: -f2 | sort -n | tail -1";
+    let read = shop.guests[roles.primary].shell(most_read)?;
+    let kib: u64 = read.trim().parse().or_fail(&read)?;
+    let log = shop.guests[roles.primary].shell("dmesg | grep drbd | tail -40")?;
+    expect(kib < FIRST_COPY_KIB_MAX, "the empty blocks weren't read", format_args!("{kib} KiB\n{log}"))
+}
+
+fn has_grown(primary: &Guest) -> Result<(), Failed> {
+    until("the file system has grown", RECOVERS_WITHIN, || {
+        primary.shell(&format!("test $(df --output=size -m {DATA} | tail -1) -gt 70")).map(PollResult::Yes)
+    })
+    .map(drop)
+}
+
+/// DRBD was told that the blocks of the new volume and of the growth are equal.
+fn has_equal_images(shop: &Shop, roles: Roles) -> Result<(), Failed> {
+    let primary = &shop.guests[roles.primary];
+    for volume in [DATA, FILES] {
+        let checksum = format!("dd if={volume}.img bs=1M iflag=direct status=none | cksum");
+        primary.shell(&format!("fsfreeze --freeze {volume}"))?;
+        let sums = [primary.shell(&checksum)?, shop.guests[roles.secondary].shell(&checksum)?];
+        primary.shell(&format!("fsfreeze --unfreeze {volume}"))?;
+        expect(sums[0] == sums[1], &format!("both images of {volume} are equal"), sums)?;
+    }
+    Ok(())
+}
+
+fn survives_a_power_cut(shop: &mut Shop, roles: Roles) -> Result<(), Failed> {
+    let primary = &mut shop.guests[roles.primary];
+    // It doesn't fit into the volume's first size.
+    primary.shell(&format!("dd if=/dev/urandom of={DATA}/large bs=1M count=48 conv=fsync"))?;
+    let checksum = format!("cksum {DATA}/large");
+    let written = primary.shell(&checksum)?;
+    primary.cut_power()?;
+
+    shop.is_served_by(roles.secondary)?;
+    let found = shop.guests[roles.secondary].shell(&checksum)?;
+    expect(found == written, "the secondary has the file in the new space", found)
+}
+
+fn continues_with_a_full_disk(shop: &mut Shop, roles: Roles) -> Result<(), Failed> {
+    let filler = "/var/lib/mill/volumes/filler";
+    let free = "$(df --output=avail -k /var/lib/mill/volumes | tail -1)";
+    shop.guests[roles.primary].shell(&format!(
+        "fallocate -l $(({free} - 1024))K {filler} && ! dd if=/dev/zero of={filler}-rest bs=4K && sync -f {filler}"
+    ))?;
+    shop.guests[roles.secondary].cut_power()?;
+    shop.is_served_by(roles.primary)?;
+    shop.guests[roles.primary].shell(&format!("rm {filler}*")).map(drop)
+}
+
+fn halts_without_losing_its_cache(shop: &Shop, roles: Roles) -> Result<(), Failed> {
+    let primary = &shop.guests[roles.primary];
+    until("the uploads run", RECOVERS_WITHIN, || primary.shell("pgrep -f stubborn$").map(PollResult::Yes))?;
+    // The daemon's parent would start it again.
+    primary.shell(r#"kill -9 $(ps -o ppid= -p "$(cat /run/daemon.pid)"); kill $(cat /run/daemon.pid)"#)?;
+    until("the daemon has ended", RECOVERS_WITHIN, || {
+        primary.shell("! kill -0 $(cat /run/daemon.pid)").map(PollResult::Yes)
+    })?;
+    primary.shell(&format!(r#"echo uploaded >{FILES}/upload && "$BINARY" halt"#))?;
+    until("the secondary has the file that was only in the cache", RECOVERS_WITHIN, || {
+        shop.guests[roles.secondary].shell(&format!("grep -x uploaded {FILES}/upload")).map(PollResult::Yes)
+    })?;
+    shop.is_served_by(roles.secondary)
+}
