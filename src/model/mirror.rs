@@ -50,6 +50,8 @@ pub struct CopyState {
     pub device: Option<DeviceState>,
     /// The amount that the running copy has yet to compare.
     pub remaining: Bytes,
+    /// `Some` while requests to a mounted volume are waiting. The number changes when they make progress.
+    pub waiting_io: Option<u64>,
 }
 
 /// The part of a copy's state that survives a boot.

@@ -10,12 +10,14 @@ use crate::harness::{Failed, Machine, PollResult, until};
 
 type Sequence = fn(&mut Shop, Roles) -> Result<(), Failed>;
 
-const SEQUENCES: [(&str, Sequence); 9] = [
+const SEQUENCES: [(&str, Sequence); 11] = [
     ("the primary loses power", primary_loses_power),
     ("the connection ends while the primary flushes", connection_ends_during_a_flush),
     ("the secondary's disk fails unreported, and both lose power", secondary_fails_before_a_blackout),
     ("the primary is cut off while its clients wait", primary_is_cut_off),
     ("the primary's disk fails", primary_loses_its_disk),
+    ("the primary's disk hangs", primary_disk_hangs),
+    ("the primary's containerd hangs", primary_runtime_hangs),
     ("the primary's disk fails unreported, and both lose power", primary_fails_before_a_blackout),
     (
         "the secondary's disk fails unreported, and the primary loses power",
@@ -82,6 +84,25 @@ fn primary_loses_its_disk(shop: &mut Shop, roles: Roles) -> Result<(), Failed> {
     shop.guests[roles.primary].fail_disk()?;
     shop.is_served_by(roles.secondary)?;
     shop.guests[roles.primary].cut_power()
+}
+
+/// The disk then completes its old requests, and the node becomes the secondary without a boot.
+fn primary_disk_hangs(shop: &mut Shop, roles: Roles) -> Result<(), Failed> {
+    let primary = &shop.guests[roles.primary];
+    primary.shell("dmsetup suspend --nolockfs volumes")?;
+    shop.is_served_by(roles.secondary)?;
+    until("`mill status` names the disk", RECOVERS_WITHIN, || {
+        let status = shop.guests[roles.secondary].mill.run(&["status", "--json"])?;
+        Ok(PollResult::at(status.out.contains("the disk doesn't answer"), status))
+    })?;
+    primary.shell("dmsetup resume volumes").map(drop)
+}
+
+fn primary_runtime_hangs(shop: &mut Shop, roles: Roles) -> Result<(), Failed> {
+    let primary = &shop.guests[roles.primary];
+    primary.shell("pkill -STOP -x containerd")?;
+    shop.is_served_by(roles.secondary)?;
+    primary.shell("pkill -CONT -x containerd").map(drop)
 }
 
 /// Only the secondary has the last writes, but it can't vouch for its cache.

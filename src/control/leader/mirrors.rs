@@ -4,6 +4,7 @@ mod plan;
 
 use std::collections::BTreeSet;
 
+use mill_fsm::mirror::Mirror;
 use mill_fsm::{Cluster, Project};
 use mill_model::{NodeId, ProjectName, VolumeId};
 use mill_scheduler::NodeMismatch;
@@ -69,6 +70,9 @@ pub(super) fn advance(
 
     for mirror in cluster.mirrors.values() {
         let Some(secondary) = mirror.pair.secondary else { continue };
+        if lacks_runtime(facts, mirror) && !idle.contains(&secondary) {
+            decision.commands.extend(cluster.give_up_primary(mirror).map(Into::into));
+        }
         for id in mirror.volume_ids() {
             for (user, _) in cluster.volume_users(&id).filter(|(user, _)| !user.is_task) {
                 if let Some(runnable) = cluster.runnables.get(&user.version.hash) {
@@ -81,4 +85,13 @@ pub(super) fn advance(
 
 fn is_highly_available(project: &Project) -> bool {
     project.services.values().any(|service| service.spec.requires_high_availability())
+}
+
+/// Returns true if the primary's container runtime has been silent for long, so that nothing restarts the volumes' users.
+fn lacks_runtime(facts: &LeaderInput<'_>, mirror: &Mirror) -> bool {
+    let primary = mirror.pair.primary;
+    // Without its daemon, a deposed primary would keep its containers, and answer reads with old data.
+    facts.without_runtime.contains(&primary)
+        && !facts.down.contains(&primary)
+        && mirror.volume_ids().any(|id| facts.cluster.volume_users(&id).next().is_some())
 }

@@ -47,6 +47,10 @@ impl Cluster {
             }
             MirrorCommand::Merge { into, from } => self.merge_mirrors(into, from)?,
             MirrorCommand::Shrink { id, epoch } => self.shrink_mirror(id, epoch)?,
+            MirrorCommand::GiveUp { id, epoch } => {
+                let mirror = self.mirrors.get_mut(&id).filter(|it| it.is_in_sync() && it.pair.epoch == epoch);
+                mirror.ok_or(DataRefusal::Overtaken)?.is_primary_given_up = true;
+            }
             MirrorCommand::EndWait(id) => {
                 self.volumes.get_mut(&id).ok_or(DataRefusal::Overtaken)?.awaits_mirror = false;
             }
@@ -168,6 +172,7 @@ impl Cluster {
             plan: MirrorPlan::default(),
             copy_complete_at: None,
             former: None,
+            is_primary_given_up: false,
             unprotected_since: self.time,
             primary_report: MirrorReport::default(),
             secondary_report: MirrorReport::default(),
@@ -352,6 +357,7 @@ impl Cluster {
     pub(super) fn put_mirror(&mut self, mut mirror: Mirror) {
         if !mirror.is_in_sync() {
             mirror.volumes.values_mut().for_each(|volume| volume.growth = None);
+            mirror.is_primary_given_up = false;
         }
         if mirror.volumes.is_empty() && mirror.plan.volumes.is_empty() {
             self.mirrors.remove(&mirror.id);

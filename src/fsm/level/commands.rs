@@ -167,6 +167,7 @@ impl DataCommand {
                 MirrorCommand::Merge { .. }
                 | MirrorCommand::Shrink { .. }
                 | MirrorCommand::AdvanceGrowth { .. }
+                | MirrorCommand::GiveUp { .. }
                 | MirrorCommand::EndWait(_),
             ) => MIRROR_CHANGES,
             Self::Mirror(_) => MIRRORS,

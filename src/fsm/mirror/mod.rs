@@ -44,6 +44,8 @@ pub struct Mirror {
     pub copy_complete_at: Option<Timestamp>,
     /// The copy of an earlier secondary, until the present one is in sync.
     pub former: Option<OldCopy>,
+    /// True if the primary's disk or container runtime hangs. The secondary then takes over although it is connected.
+    pub is_primary_given_up: bool,
     /// The time at which the secondary was chosen, or has fallen behind.
     pub unprotected_since: Timestamp,
     pub primary_report: MirrorReport,
@@ -121,6 +123,11 @@ pub enum MirrorCommand {
     },
     /// Takes out the volumes that the plan lacks, while the others stay in sync. The primary has found its copy complete.
     Shrink {
+        id: MirrorId,
+        epoch: MirrorEpoch,
+    },
+    /// Sets [`Mirror::is_primary_given_up`], if the mirror is still in sync in this epoch.
+    GiveUp {
         id: MirrorId,
         epoch: MirrorEpoch,
     },
@@ -266,6 +273,12 @@ impl Cluster {
                     !it.is_deleted && it.directory.is_none() && !it.awaits_mirror && is_apart(it.node)
                 })
         })
+    }
+
+    /// Returns the command that lets the secondary take over from a primary that hangs, if that is possible and still to do.
+    pub fn give_up_primary(&self, mirror: &Mirror) -> Option<MirrorCommand> {
+        let is_due = self.level >= MIRROR_CHANGES && mirror.is_in_sync() && !mirror.is_primary_given_up;
+        is_due.then_some(MirrorCommand::GiveUp { id: mirror.id, epoch: mirror.pair.epoch })
     }
 
     /// Returns the transfer that makes a mirror's secondary its primary.

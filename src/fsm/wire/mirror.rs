@@ -37,6 +37,7 @@ impl Wire for Mirror {
             former: self
                 .former
                 .map(|it| pb::OldMirrorCopy { node: it.node.0, complete_at_ms: it.complete_at.0 }),
+            is_primary_given_up: self.is_primary_given_up,
             unprotected_since_ms: self.unprotected_since.0,
             primary_report: Some(self.primary_report.wire()),
             secondary_report: Some(self.secondary_report.wire()),
@@ -66,6 +67,7 @@ pub(super) fn read(message: pb::VolumeMirror) -> Result<(MirrorId, Mirror), Malf
         former: message
             .former
             .map(|it| OldCopy { node: NodeId(it.node), complete_at: time(it.complete_at_ms) }),
+        is_primary_given_up: message.is_primary_given_up,
         unprotected_since: time(message.unprotected_since_ms),
         primary_report: report(message.primary_report)?,
         secondary_report: report(message.secondary_report)?,
@@ -156,6 +158,7 @@ impl Wire for MirrorCommand {
             }),
             Self::Merge { into, from } => Kind::Merge(pb::MergeVolumeMirrors { into: into.0, from: from.0 }),
             Self::Shrink { id, epoch } => Kind::Shrink(pb::ShrinkVolumeMirror { id: id.0, epoch: epoch.0 }),
+            Self::GiveUp { id, epoch } => Kind::GiveUp(pb::GiveUpMirrorPrimary { id: id.0, epoch: epoch.0 }),
             Self::EndWait(volume) => Kind::EndWait(volume.to_string()),
         };
         pb::VolumeMirrorCommand { command: Some(command) }
@@ -183,6 +186,7 @@ pub(super) fn command(message: pb::VolumeMirrorCommand) -> Result<MirrorCommand,
         },
         Kind::Merge(it) => MirrorCommand::Merge { into: MirrorId(it.into), from: MirrorId(it.from) },
         Kind::Shrink(it) => MirrorCommand::Shrink { id: MirrorId(it.id), epoch: MirrorEpoch(it.epoch) },
+        Kind::GiveUp(it) => MirrorCommand::GiveUp { id: MirrorId(it.id), epoch: MirrorEpoch(it.epoch) },
         Kind::EndWait(volume) => MirrorCommand::EndWait(text(&volume, "volume")?),
     })
 }

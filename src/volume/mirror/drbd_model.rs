@@ -54,6 +54,7 @@ impl Replica {
 
     pub fn inspect(&self) -> CopyState {
         CopyState {
+            waiting_io: None,
             files: Some(CopyFiles { size: Some(Bytes(1)), epoch: self.epoch, is_ahead: self.is_ahead }),
             device: self.state(),
             remaining: Bytes(0),

@@ -5,6 +5,7 @@ mod decision;
 #[cfg(any(test, feature = "fakes"))]
 pub mod drbd_model;
 mod growth;
+mod hang;
 #[cfg(test)]
 mod model;
 mod schedule;

@@ -15,6 +15,7 @@ use mill_model::{NodeId, Phase};
 use super::MirrorOperation;
 use super::connection::ConnectionWatch;
 use super::decision::{Action, Facts, Memory, Obstacle, decide};
+use super::hang::{HUNG_AFTER, HangWatch};
 use super::schedule::Schedule;
 use crate::context::Context;
 use crate::operation::{ErrorKind, Operation, OperationError, Reply};
@@ -41,6 +42,7 @@ pub(super) struct Side {
     /// The error of the last action.
     failure: Option<String>,
     connection: ConnectionWatch,
+    hang: HangWatch,
     comparisons: Schedule,
 }
 
@@ -81,6 +83,7 @@ impl Side {
             has_caught_up: false,
             failure: None,
             connection: ConnectionWatch::default(),
+            hang: HangWatch::default(),
             comparisons: Schedule::default(),
         }
     }
@@ -101,6 +104,7 @@ impl Side {
             return self.inspect(context, mirror, seen.has_leader);
         }
         let states = &member_states(mirror, seen);
+        self.hang.observe(states, context.uptime);
         let links: Vec<Link> = states.iter().filter_map(|state| Some(state.device?.link)).collect();
         let Some(is_overdue) = self.connection.observe(mirror.pair, &links, context.uptime, seen.has_leader)
         else {
@@ -118,13 +122,20 @@ impl Side {
             needs_change: cluster.mirror_needs_change(mirror),
             is_handing_over: switch.is_some_and(|it| cluster.transfer_users(it).next().is_none()),
             may_take_over,
-            is_overdue: is_overdue || may_take_over && has_lost_users(context, mirror, &links),
+            is_overdue: is_overdue || may_take_over && is_abandoned(context, mirror, &links),
         });
         match action {
             // Without a leader, a closed connection would stop the primary's writes for nothing.
             Action::Close if !seen.has_leader => self.catch_up(),
             Action::Connect if has_leftovers(context, mirror) => {
                 self.rest(context, mirror, states, Action::Wait)
+            }
+            Action::Wait
+                if self.hang.is_hung()
+                    && let Some(give_up) = cluster.give_up_primary(mirror) =>
+            {
+                self.step = Step::Acting(action, mirror.pair.epoch);
+                Next::Run(Operation::write(give_up))
             }
             Action::Wait if may_shrink(context, mirror, states) => {
                 self.step = Step::Acting(action, mirror.pair.epoch);
@@ -178,6 +189,9 @@ impl Side {
             Action::Blocked(Obstacle::Missing) => Some(format!("{here} doesn't find the data")),
             Action::Blocked(Obstacle::Outdated) => {
                 Some(format!("the disk of {here} was restored to an earlier state"))
+            }
+            _ if self.hang.is_hung() => {
+                Some(format!("the disk of {here} hasn't answered for more than {} s", HUNG_AFTER.as_secs()))
             }
             _ if self.connection.has_timed_out() && self.failure.is_none() => {
                 let ports: Vec<String> = mirror.volumes.values().map(|it| it.port.to_string()).collect();
@@ -357,9 +371,9 @@ fn peer_of(context: &Context<'_>, mirror: &Mirror) -> Option<NodeId> {
     if mirror.pair.primary == context.node { mirror.pair.secondary } else { Some(mirror.pair.primary) }
 }
 
-/// Returns true on a secondary if the leader has given up the containers on the primary. While the primary's kernel still answers,
+/// Returns true on a secondary if the cluster has given up the primary, or the containers on it. While the primary's kernel still answers,
 /// they may be shutting down without their daemon, and their last writes are still in its cache.
-fn has_lost_users(context: &Context<'_>, mirror: &Mirror, links: &[Link]) -> bool {
+fn is_abandoned(context: &Context<'_>, mirror: &Mirror, links: &[Link]) -> bool {
     let cluster = context.cluster;
     let is_connected = links.iter().all(|link| matches!(link, Link::Connected { .. }));
     let has_had_time = |user: &Alloc| {
@@ -369,7 +383,8 @@ fn has_lost_users(context: &Context<'_>, mirror: &Mirror, links: &[Link]) -> boo
     let is_lost = |user: &Alloc| user.status.phase == Phase::Lost && (!is_connected || has_had_time(user));
     mirror.is_in_sync()
         && mirror.pair.primary != context.node
-        && mirror.volume_ids().any(|id| cluster.volume_users(&id).any(|(user, _)| is_lost(user)))
+        && (mirror.is_primary_given_up
+            || mirror.volume_ids().any(|id| cluster.volume_users(&id).any(|(user, _)| is_lost(user))))
 }
 
 /// A leftover may have the stamp of the new copy, which it would then remove.

@@ -139,6 +139,22 @@ fn secondary_that_stays_down_is_replaced_but_only_by_the_primary() {
 }
 
 #[test]
+fn primary_without_a_runtime_is_given_up_for_a_secondary_that_has_one() {
+    let mut world = in_sync();
+    world.without_runtime.insert(NodeId(1));
+    world.unreached.extend([NodeId(1), NodeId(2)]);
+    rest(&mut world);
+    assert!(!mirror(&world).is_primary_given_up);
+
+    world.unreached.remove(&NodeId(2));
+    rest(&mut world);
+    assert!(mirror(&world).is_primary_given_up);
+
+    step(&mut world, 2, MirrorStep::Promote);
+    assert_eq!((world.spread("shop/a"), mirror(&world).is_primary_given_up), ([(2, 1)].into(), false));
+}
+
+#[test]
 fn drained_secondary_keeps_its_copy_until_the_next_is_in_sync() {
     let draining = || {
         let mut world = in_sync();

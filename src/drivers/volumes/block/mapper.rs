@@ -152,7 +152,7 @@ impl Mapper {
         unless_absent(self.call::<DM_DEV_REMOVE>(Request::new(name, DM_DEFERRED_REMOVE)?)).map(drop)
     }
 
-    fn device_number(&self, name: &str) -> io::Result<Option<u64>> {
+    pub(in crate::volumes) fn device_number(&self, name: &str) -> io::Result<Option<u64>> {
         let answer = unless_absent(self.call::<DM_DEV_STATUS>(Request::new(name, 0)?))?;
         Ok(answer.map(|answer| answer.header.device))
     }

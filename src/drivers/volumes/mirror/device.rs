@@ -61,6 +61,7 @@ impl MirrorDevice {
         let files = self.read_files(copy, resource.as_ref());
         Ok(CopyState {
             files: files.ok(),
+            waiting_io: resource.as_ref().and_then(|_| self.flush_bypass().waiting_io()),
             device: resource.as_ref().map(|resource| resource.state),
             remaining: resource.map(|resource| resource.out_of_sync).unwrap_or_default(),
         })

@@ -46,6 +46,15 @@ impl FlushBypass {
         mapper.create(&self.name, &table(minor, &local)?)
     }
 
+    /// Returns a number that changes when a waiting request ends. `None` if none waits. It needs nothing of the disk.
+    pub(super) fn waiting_io(&self) -> Option<u64> {
+        let number = Mapper::open().ok()?.device_number(&self.name).ok()??;
+        let read = |name| {
+            std::fs::read_to_string(format!("/sys/block/dm-{}/{name}", rustix::fs::minor(number))).ok()
+        };
+        time_of_waiting(&read("inflight")?, &read("stat")?)
+    }
+
     /// Gives the device, if there is one, the present size of DRBD's.
     pub(super) fn update_size(&self, minor: u32, image: &Path) -> io::Result<()> {
         let Some(_open) = self.find()? else { return Ok(()) };
@@ -67,4 +76,19 @@ fn table(minor: u32, local: &LoopDevice) -> io::Result<Table> {
     // The device, offset and delay for reads, writes and flushes (Documentation/admin-guide/device-mapper/delay.rst).
     let parameters = format!("{data} 0 0 {data} 0 0 {flushes} 0 0");
     Ok(Table { sectors: sectors_of(&replicated)?, target: "delay".to_owned(), parameters })
+}
+
+/// Returns the total time of the ended writes if one is in flight, and else that of the reads (Documentation/block/stat.rst). Before
+/// Linux 6.3, the other counters of such a device go up when a request begins.
+fn time_of_waiting(in_flight: &str, statistics: &str) -> Option<u64> {
+    const READ_TIME: usize = 3;
+    const WRITE_TIME: usize = 7;
+
+    let (reads, writes) = in_flight.trim().split_once(' ')?;
+    let field = match (reads, writes.trim()) {
+        ("0", "0") => return None,
+        (_, "0") => READ_TIME,
+        _ => WRITE_TIME,
+    };
+    statistics.split_whitespace().nth(field)?.parse().ok()
 }

@@ -28,6 +28,9 @@ use crate::{error_chain, host};
 /// Time for writing a volume's cache. If the peer fails meanwhile, that hangs until the caller has acted on the failure.
 const RELEASE_WITHIN: Duration = Duration::from_secs(10);
 
+/// Time for ending a connection or a device. Both write to the disk, and their caller has to report one that hangs.
+const DISK_ANSWERS_WITHIN: Duration = Duration::from_secs(30);
+
 /// Reads the marks below the directory of all volumes.
 pub(super) fn read_marks(directory: &Path) -> BTreeMap<VolumeId, Option<Timestamp>> {
     let mut marks = BTreeMap::new();
@@ -61,6 +64,15 @@ impl LocalVolumes {
 
     fn marks(&self) -> MutexGuard<'_, BTreeMap<VolumeId, Option<Timestamp>>> {
         self.marks.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// A change that has begun continues after the time limit, and still comes before all later ones.
+    async fn unless_disk_hangs(
+        &self,
+        change: impl Future<Output = Result<(), VolumeError>>,
+    ) -> Result<(), VolumeError> {
+        let hangs = |_| system("write to", &self.directory)(io::Error::other("the disk doesn't answer"));
+        timeout(DISK_ANSWERS_WITHIN, change).await.map_err(hangs)?
     }
 
     /// Runs a change to its end, after the earlier changes of the same mirror. It then notes whether the copy is marked.
@@ -139,7 +151,9 @@ impl MirroredCopies for LocalVolumes {
                 _ => Ok(()),
             }
         };
-        self.change_mirror(&copy.volume, async |volume| volume.on_mirror("disconnect", close).await).await
+        let close =
+            self.change_mirror(&copy.volume, async |volume| volume.on_mirror("disconnect", close).await);
+        self.unless_disk_hangs(close).await
     }
 
     async fn resume_copy(&self, id: &VolumeId) -> Result<(), VolumeError> {
@@ -219,7 +233,7 @@ impl MirroredCopies for LocalVolumes {
             let _turn = volume.turn.lock().await;
             volume.on_mirror("stop", |device, _| device.stop()).await
         };
-        self.change_mirror(id, stop).await
+        self.unless_disk_hangs(self.change_mirror(id, stop)).await
     }
 
     async fn dissolve_copy(&self, id: &VolumeId) -> Result<(), VolumeError> {

@@ -39,7 +39,7 @@ pub(super) fn fails_over(author: &mut Author) {
     }
 }
 
-/// Two mirrors are merged. One volume then leaves, and the other grows once and gets stuck the second time.
+/// Two mirrors are merged. One volume then leaves, and the other grows once and gets stuck the second time. The primary is then given up.
 pub(super) fn changes_in_sync(author: &mut Author) {
     let [data, old]: [VolumeId; 2] = ["books/data", "books/old"].map(|id| id.parse().unwrap());
     let (first, second) = (NodeId(1), NodeId(2));
@@ -70,6 +70,9 @@ pub(super) fn changes_in_sync(author: &mut Author) {
         }
     }
     assert!(author.cluster.mirror_needs_change(mirror(author, &data)));
+
+    author.writes(4, author.cluster.give_up_primary(mirror(author, &data)).unwrap().into());
+    assert!(mirror(author, &data).is_primary_given_up);
 }
 
 pub(super) fn keeps_a_former_copy(author: &mut Author) {

@@ -72,7 +72,12 @@ impl World {
             epoch: own.map_or_else(MirrorEpoch::default, |replica| replica.epoch),
             is_ahead: own.is_some_and(|replica| replica.is_ahead),
         };
-        CopyState { files: Some(files), device: image.and_then(|it| it.replica.state()), remaining: Bytes(0) }
+        CopyState {
+            files: Some(files),
+            device: image.and_then(|it| it.replica.state()),
+            remaining: Bytes(0),
+            waiting_io: None,
+        }
     }
 
     fn measure(&mut self, id: &VolumeId) -> Option<VolumeUse> {
