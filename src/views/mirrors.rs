@@ -29,7 +29,7 @@ pub fn status(view: &View<'_>, id: &VolumeId) -> Option<MirrorStatus> {
     let successor = successor(view, mirror, id);
     Some(MirrorStatus {
         node: mirror.pair.secondary.map(|node| view.node_name(node)),
-        in_sync: mirror.is_in_sync() && problem.is_none(),
+        in_sync: mirror.is_in_sync() && problem.is_none() && cluster.unmirrored_neighbour(mirror).is_none(),
         copied_percent: mirror.primary_report.copied_percent.filter(|_| !mirror.is_in_sync()),
         problem,
         moving_to: successor.clone().and_then(Result::ok).map(|node| view.node_name(node)),
@@ -110,12 +110,24 @@ fn refused_growth(view: &View<'_>, mirror: &Mirror) -> Option<(VolumeId, String)
 
 fn problem(view: &View<'_>, mirror: &Mirror, id: &VolumeId) -> Option<String> {
     let cluster = view.cluster;
+    own_problem(view, mirror, id).or_else(|| {
+        // A neighbour that is getting its mirror needs nobody's help.
+        let other = cluster.unmirrored_neighbour(mirror)?;
+        let reason = match cluster.mirror_of(&other) {
+            Some(its_mirror) => own_problem(view, its_mirror, &other)?,
+            None if cluster.volumes_to_mirror(&other.project).contains(&other.name) => {
+                reason_for_none(view, &other)?
+            }
+            None => return Some(format!("its services also need {other}, which isn't mirrored")),
+        };
+        Some(format!("its services also need {other}: {reason}"))
+    })
+}
+
+fn own_problem(view: &View<'_>, mirror: &Mirror, id: &VolumeId) -> Option<String> {
     obstacle(view, mirror, id).or_else(|| match mirror.pair.secondary {
         None => reason_for_none(view, id),
-        Some(node) if view.down.contains(&node) => Some(format!("{} is down", view.node_name(node))),
-        Some(_) => cluster
-            .unmirrored_neighbour(mirror)
-            .map(|other| format!("its services also need {other}, which isn't mirrored")),
+        Some(node) => view.down.contains(&node).then(|| format!("{} is down", view.node_name(node))),
     })
 }
 
