@@ -174,6 +174,7 @@ volumes: {data: {}, wal: {}}";
         root.write("compose.yaml", &format!("{HIGH}{services}"));
         let plan = root.expect("deploy --detach --yes", Exit::Ok).await;
         assert!(plan.contains("notes/data has one copy"), "{plan}");
+        assert!(plan.contains("new mirrors reserve 4"), "{plan}");
         assert!(plan.contains("notes/data is copied into a volume of 2G"), "{plan}");
         until("both volumes are planned to be mirrored", async || {
             pass(secs(1)).await;

@@ -48,6 +48,7 @@ pub(super) async fn check(
     let known = volumes::all(server, &cluster, caller).await;
     let (mut rooms, _) = rooms(server, &cluster, caller).await?;
     let mut total = Bytes(0);
+    let mut last_user = None;
     for id in &new {
         let users = target.volume_users();
         let mut mounts =
@@ -68,6 +69,10 @@ pub(super) async fn check(
             None => mount.size().unwrap_or(MIRROR_SIZE_MIN),
         };
         total = Bytes(total.0.saturating_add(size.0));
+        last_user = Some(user);
+    }
+    if let Some(user) = last_user.filter(|_| total > MIRROR_SIZE_MIN) {
+        notes.entry(user.clone()).or_default().push(reservation(total));
     }
     check_second_node(&cluster, target, new.iter().find_map(|id| known.get(id)), total, &rooms)
 }
@@ -90,6 +95,19 @@ fn single_copy(cluster: &Cluster, id: &VolumeId) -> Option<Warning> {
         format!("{id} has one copy, and can't fail over until {until}"),
         "`mill volume list` says `in sync` when it can",
     ))
+}
+
+fn reservation(total: Bytes) -> Warning {
+    Warning::new(
+        WarningCode::VolumeSize,
+        format!(
+            "the project's new mirrors reserve {} of disk space, and their volumes as much",
+            human(total)
+        ),
+        format!(
+            "a volume without a `size` takes at least {MIRROR_SIZE_MIN}; set one for those that stay small"
+        ),
+    )
 }
 
 fn unencrypted(id: &VolumeId) -> Warning {
