@@ -87,10 +87,12 @@ fn run(args: &[String], known: &[&'static [Scenario]], parallelism: Parallelism)
     scenarios.extend(chosen(&options.names, known)?);
     if options.names.is_empty() || options.names == ["all"] {
         let lacks_requirement = |scenario: &mut &Scenario| match scenario.setup {
-            ScenarioSetup::Older(commit, _) => setup.release(commit).is_none(),
+            _ if scenario.setup.has_guests() && !cfg!(target_arch = "x86_64") => true,
+            ScenarioSetup::Older(commit, _) | ScenarioSetup::OlderGuests(commit, _) => {
+                setup.release(commit).is_none()
+            }
             // Its emulated machines need the cores to themselves.
             ScenarioSetup::Stock(..) => true,
-            ScenarioSetup::Guest(_) | ScenarioSetup::Guests(_) => !cfg!(target_arch = "x86_64"),
             _ => scenario.name == NFS.name && !options.vm,
         };
         for Scenario { name, .. } in scenarios.extract_if(.., lacks_requirement) {

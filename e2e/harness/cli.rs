@@ -77,6 +77,12 @@ impl Mill {
         self
     }
 
+    /// The same with another program.
+    #[must_use]
+    pub fn with_binary(self, binary: &Path) -> Self {
+        Self { binary: binary.to_owned(), ..self }
+    }
+
     /// The same on another machine.
     #[must_use]
     pub fn on(self, inside: &Inside) -> Self {

@@ -67,8 +67,9 @@ echo +cpu >/sys/fs/cgroup/cgroup.subtree_control; mkdir /sys/fs/cgroup/system; e
 
 printf 'version = 2\ndisabled_plugins = ["io.containerd.grpc.v1.cri"]\n' >/run/containerd.toml
 containerd --config /run/containerd.toml >>/run/host/containerd.log 2>&1 &
+ln -s "$BINARY" /run/installed
 while true; do
-    "$BINARY" daemon >>/run/host/mill.log 2>&1 &
+    "$(readlink /run/installed)" daemon >>/run/host/mill.log 2>&1 &
     echo $! >/run/daemon.pid; wait $!; sleep 1
 done &
 exec busybox nc -ll -p 23 -e /bin/sh
@@ -115,14 +116,19 @@ impl Guest {
     /// # Errors
     /// It doesn't come up.
     pub fn start(machine: &Machine, kernel: &Path) -> Result<Self, Failed> {
-        Self::start_cluster(machine, kernel, 1)?.pop().or_fail("a guest")
+        Self::start_cluster(machine, kernel, 1, machine.mill.binary())?.pop().or_fail("a guest")
     }
 
     /// Boots guests with empty disks, and makes a cluster of them. Each of several has a second disk, which can fail.
     ///
     /// # Errors
     /// They don't come up.
-    pub fn start_cluster(machine: &Machine, kernel: &Path, count: u8) -> Result<Vec<Self>, Failed> {
+    pub fn start_cluster(
+        machine: &Machine,
+        kernel: &Path,
+        count: u8,
+        binary: &Path,
+    ) -> Result<Vec<Self>, Failed> {
         let registry = Rc::new(start_bridge(machine, &machine.folder.join("hosts"))?);
         let mut guests = vec![];
         for number in 1..=count {
@@ -130,7 +136,7 @@ impl Guest {
             create_files(&folder, count > 1)?;
             Tool::new("ip").args(["tuntap", "add", &tap(number), "mode", "tap"]).run()?;
             Tool::new("ip").args(["link", "set", &tap(number), "master", WIRE, "up"]).run()?;
-            let mill = machine.mill.clone();
+            let mill = machine.mill.clone().with_binary(binary);
             let registry = Rc::clone(&registry);
             guests
                 .push_mut(Self { mill, number, folder, kernel: kernel.to_owned(), process: None, registry })
@@ -194,6 +200,21 @@ impl Guest {
     /// The guest doesn't answer.
     pub fn kill_daemon(&self) -> Result<(), Failed> {
         self.shell("kill -9 $(cat /run/daemon.pid)").map(drop)
+    }
+
+    /// Restarts the daemon with another binary, which its command line and its later boots use too.
+    ///
+    /// # Errors
+    /// The new daemon doesn't answer.
+    pub fn upgrade(&mut self, binary: &Path) -> Result<(), Failed> {
+        self.mill = self.mill.clone().with_binary(binary);
+        let binary = binary.display();
+        self.shell(&format!("ln -sf {binary} /run/installed && kill $(cat /run/daemon.pid)"))?;
+        until("the new daemon answers", WITHIN, || {
+            self.shell(&format!("test /proc/$(cat /run/daemon.pid)/exe -ef {binary}"))?;
+            self.mill.ok(&["nodes"]).map(PollResult::Yes)
+        })
+        .map(drop)
     }
 
     /// Kills the kernel, which loses all that it hasn't written to its disk, and boots it again.

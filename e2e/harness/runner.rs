@@ -157,9 +157,7 @@ pub fn run(
             stock = stock::prepare(&setup.folder, servers)?;
         }
     }
-    let needs_guest = scenarios
-        .iter()
-        .any(|scenario| matches!(scenario.setup, ScenarioSetup::Guest(_) | ScenarioSetup::Guests(_)));
+    let needs_guest = scenarios.iter().any(|scenario| scenario.setup.has_guests());
     let guest_kernel = if needs_guest { prepare_kernel(&setup.folder)? } else { PathBuf::new() };
     let materials = Materials {
         storage,
@@ -313,7 +311,7 @@ fn run_one(setup: &Setup, scenario: &Scenario, folder: &Path, materials: &Materi
         _ => &setup.mill,
     };
     let older = match scenario.setup {
-        ScenarioSetup::Older(commit, _) => {
+        ScenarioSetup::Older(commit, _) | ScenarioSetup::OlderGuests(commit, _) => {
             setup.release(commit).or_fail(format_args!("--older DIR has no mill-{commit}"))?
         }
         _ => PathBuf::new(),
@@ -330,7 +328,7 @@ fn run_one(setup: &Setup, scenario: &Scenario, folder: &Path, materials: &Materi
         if setup.long { "long" } else { "short" }.to_owned(),
         text(match scenario.setup {
             ScenarioSetup::Stock(..) => &materials.stock,
-            ScenarioSetup::Guest(_) | ScenarioSetup::Guests(_) => &materials.guest_kernel,
+            _ if scenario.setup.has_guests() => &materials.guest_kernel,
             _ => &materials.base,
         })?,
         text(&materials.deb)?,
@@ -389,7 +387,12 @@ pub fn play(args: &[String]) -> Result<(), Failed> {
         }
         ScenarioSetup::Stock(servers, play) => play(StockServers::start(&machine, Path::new(base), servers)?),
         ScenarioSetup::Guest(play) => play(&mut Guest::start(&machine, Path::new(base))?),
-        ScenarioSetup::Guests(play) => play(&machine, Guest::start_cluster(&machine, Path::new(base), 3)?),
+        ScenarioSetup::Guests(play) => {
+            play(&machine, Guest::start_cluster(&machine, Path::new(base), 3, machine.mill.binary())?)
+        }
+        ScenarioSetup::OlderGuests(_, play) => {
+            play(&machine, Guest::start_cluster(&machine, Path::new(base), 3, Path::new(older))?)
+        }
         ScenarioSetup::Booted(play) => {
             play(&machine, SystemdMachine::start(Path::new(folder), Path::new(base))?, Path::new(deb))
         }

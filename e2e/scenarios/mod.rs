@@ -126,6 +126,15 @@ pub enum ScenarioSetup {
     Guest(fn(&mut Guest) -> Result<(), Failed>),
     /// A cluster of three such nodes, whose kernels also have DRBD.
     Guests(fn(&Machine, Vec<Guest>) -> Result<(), Failed>),
+    /// The same, whose nodes and command lines run a released commit.
+    OlderGuests(&'static str, fn(&Machine, Vec<Guest>) -> Result<(), Failed>),
+}
+
+impl ScenarioSetup {
+    /// Returns true if its nodes run in User-Mode Linux.
+    pub const fn has_guests(&self) -> bool {
+        matches!(self, Self::Guest(_) | Self::Guests(_) | Self::OlderGuests(..))
+    }
 }
 
 /// The scenarios of `cargo prove`. They use only the images of `e2e/apps` and the packages of the unit tests.
@@ -163,6 +172,7 @@ pub const FURTHER: &[Scenario] = &[
     over_ssh::OVER_SSH,
     mirrors::LIFE_CYCLE,
     mirrors::PROTECTION,
+    mirrors::UPGRADE,
     snapshots::BACKUPS,
     plain_reboot::PLAIN_REBOOT,
     transfers::UNDER_LOAD,
@@ -383,7 +393,7 @@ pub const AREAS: &[(&[&str], &[Scenario])] = &[
             "src/drivers/volumes/mirror/",
             "src/drivers/volumes/block/drbd/",
         ],
-        &[mirrors::FAULTS, mirrors::LIFE_CYCLE, mirrors::PROTECTION],
+        &[mirrors::FAULTS, mirrors::LIFE_CYCLE, mirrors::PROTECTION, mirrors::UPGRADE],
     ),
     (&["actors/clones.rs", "actors/node/clones.rs", "src/fsm/standby.rs"], &[availability::SNAPSHOTS]),
     (&["src/store/", "actors/backups/"], &[backups::ENLARGED, snapshots::BACKUPS]),

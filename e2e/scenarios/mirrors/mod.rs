@@ -5,6 +5,7 @@ mod last_resorts;
 mod life_cycle;
 mod protection;
 mod random_faults;
+mod upgrade;
 
 use std::fs;
 use std::io::{self, Write as _};
@@ -29,6 +30,9 @@ pub(super) const LIFE_CYCLE: Scenario =
 
 pub(super) const PROTECTION: Scenario =
     Scenario { name: "mirror_stays_in_sync", setup: ScenarioSetup::Guests(protection::run) };
+
+pub(super) const UPGRADE: Scenario =
+    Scenario { name: "mirror_upgrade_bf3ebd3", setup: ScenarioSetup::OlderGuests("bf3ebd3", upgrade::run) };
 
 const VOLUME: &str = "shop/data";
 
@@ -145,6 +149,21 @@ service "db" {{
         })?;
         self.serves()?;
         Ok(roles)
+    }
+
+    /// Returns the marks of both copies. Each new connection changes them.
+    fn marks(&self, roles: Roles) -> Result<[String; 2], Failed> {
+        let mark = |node: usize| self.guests[node].shell(&format!("cat {DATA}.mirror"));
+        Ok([mark(roles.primary)?, mark(roles.secondary)?])
+    }
+
+    /// Waits until the file system on this node has the size of a volume of 96 MiB.
+    fn has_grown(&self, node: usize) -> Result<(), Failed> {
+        let is_large = format!("test $(df --output=size -m {DATA} | tail -1) -gt 70");
+        until("the file system has grown", RECOVERS_WITHIN, || {
+            self.guests[node].shell(&is_large).map(PollResult::Yes)
+        })
+        .map(drop)
     }
 
     fn index_of(&self, name: &Value) -> Result<usize, Failed> {

@@ -16,17 +16,17 @@ pub(super) fn run(_: &Machine, guests: Vec<Guest>) -> Result<(), Failed> {
     shop.deploy("high", r#"size="32M""#)?;
     shop.is_protected("a new volume is protected when its service starts")?;
     let roles = shop.recover()?;
-    let connection = marks(&shop, roles)?;
+    let connection = shop.marks(roles)?;
 
     let uploads = uploads(&shop);
     shop.deploy_with("high", r#"size="32M""#, &uploads)?;
     copies_only_the_data_of_a_new_volume(&shop, roles)?;
     shop.deploy_with("high", r#"size="96M""#, &uploads)?;
-    has_grown(&shop.guests[roles.primary])?;
+    shop.has_grown(roles.primary)?;
     shop.mill()?.ok(&["undeploy", "shop", "--yes"])?;
     shop.deploy_with("high", r#"size="96M""#, &uploads)?;
     shop.recover()?;
-    expect(marks(&shop, roles)? == connection, "the mirror has never disconnected", &connection)?;
+    expect(shop.marks(roles)? == connection, "the mirror has never disconnected", &connection)?;
     has_equal_images(&shop, roles)?;
 
     survives_a_power_cut(&mut shop, roles)?;
@@ -52,25 +52,12 @@ fn uploads(shop: &Shop) -> String {
     )
 }
 
-/// Each new connection changes them.
-fn marks(shop: &Shop, roles: Roles) -> Result<[String; 2], Failed> {
-    let mark = |node: usize| shop.guests[node].shell(&format!("cat {DATA}.mirror"));
-    Ok([mark(roles.primary)?, mark(roles.secondary)?])
-}
-
 fn copies_only_the_data_of_a_new_volume(shop: &Shop, roles: Roles) -> Result<(), Failed> {
     let most_read = r"grep -o 'dr:[0-9]*' /proc/drbd | cut -d: -f2 | sort -n | tail -1";
     let read = shop.guests[roles.primary].shell(most_read)?;
     let kib: u64 = read.trim().parse().or_fail(&read)?;
     let log = shop.guests[roles.primary].shell("dmesg | grep drbd | tail -40")?;
     expect(kib < FIRST_COPY_KIB_MAX, "the empty blocks weren't read", format_args!("{kib} KiB\n{log}"))
-}
-
-fn has_grown(primary: &Guest) -> Result<(), Failed> {
-    until("the file system has grown", RECOVERS_WITHIN, || {
-        primary.shell(&format!("test $(df --output=size -m {DATA} | tail -1) -gt 70")).map(PollResult::Yes)
-    })
-    .map(drop)
 }
 
 /// DRBD was told that the blocks of the new volume and of the growth are equal.
