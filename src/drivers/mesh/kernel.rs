@@ -182,7 +182,7 @@ impl Mesh for KernelMesh {
 
 /// Returns the number of WireGuard's netlink family. The request makes the kernel load the module, if there is one.
 fn family() -> Result<u16, Errno> {
-    Ok(generic::family(c"wireguard")?.id)
+    generic::family(c"wireguard")
 }
 
 /// An interface, as the family is asked for it.

@@ -10,25 +10,13 @@ const CONTROL: u16 = 16;
 const GET_FAMILY: u8 = 3;
 const FAMILY_ID: u16 = 1;
 const FAMILY_NAME: u16 = 2;
-const FAMILY_VERSION: u16 = 3;
 
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Family {
-    pub(crate) id: u16,
-    pub(crate) version: u32,
-}
-
-/// Fails with [`Errno::NOENT`] if there is no such family. The kernel first loads a module that is named for it.
-pub(crate) fn family(name: &std::ffi::CStr) -> Result<Family, Errno> {
+/// Returns the number of a family. Fails with [`Errno::NOENT`] if there is no such family. The kernel first loads a module that is named for it.
+pub(crate) fn family(name: &std::ffi::CStr) -> Result<u16, Errno> {
     let request = Request::new(CONTROL, ACKNOWLEDGED, &[GET_FAMILY, 1, 0, 0])
         .with(FAMILY_NAME, name.to_bytes_with_nul());
     let answers = request.ask(Some(GENERIC))?;
-    let read = |answer: &Vec<u8>| {
-        let attributes = answer.get(4..)?;
-        Some(Family {
-            id: u16::from_ne_bytes(*attribute(attributes, FAMILY_ID)?.first_chunk()?),
-            version: u32::from_ne_bytes(*attribute(attributes, FAMILY_VERSION)?.first_chunk()?),
-        })
-    };
+    let read =
+        |answer: &Vec<u8>| Some(u16::from_ne_bytes(*attribute(answer.get(4..)?, FAMILY_ID)?.first_chunk()?));
     answers.iter().find_map(read).ok_or(Errno::BADMSG)
 }

@@ -34,7 +34,7 @@ pub(super) fn judge(mirrors: Mirrors) -> Finding {
             "use a kernel with the module `wireguard`",
         ),
         Mirrors::Unavailable(MirrorObstacle::NoDrbd) => unavailable(
-            "`modprobe drbd` finds no DRBD 8.4; boot Debian's own kernel, or on Ubuntu install `linux-image-extra-virtual`",
+            "`modprobe drbd` finds no DRBD 8.4; remove DRBD 9 if you have it, boot Debian's own kernel, or on Ubuntu install `linux-image-extra-virtual`",
         ),
         Mirrors::Unavailable(MirrorObstacle::NoDeviceMapper) => {
             unavailable("they need device-mapper (`modprobe dm-delay`), and this check needs root")

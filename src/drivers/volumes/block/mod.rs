@@ -30,12 +30,12 @@ pub(super) fn sectors_of(mut device: &File) -> io::Result<u64> {
     Ok(device.seek(SeekFrom::End(0))? / SECTOR_BYTES)
 }
 
-/// Runs the program with which the kernel loads modules.
-pub(super) fn modprobe(arguments: &[&str]) -> io::Result<()> {
+/// Runs the program with which the kernel loads modules, and returns its output.
+pub(super) fn modprobe(arguments: &[&str]) -> io::Result<String> {
     let program = std::fs::read_to_string("/proc/sys/kernel/modprobe")?;
     let output = Command::new(program.trim()).args(arguments).stdin(Stdio::null()).output()?;
     if output.status.success() {
-        return Ok(());
+        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
     Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned()))
 }

@@ -6,6 +6,7 @@
 
 pub(in crate::volumes) mod metadata;
 mod status;
+mod version;
 
 use std::ffi::CString;
 use std::io;
@@ -22,9 +23,6 @@ use crate::netlink::{ACKNOWLEDGED, DUMP, Request, attribute, generic};
 
 /// The names of Mill's resources begin with it.
 pub(in crate::volumes) const PREFIX: &str = "mill-";
-
-/// DRBD 9 has version 2, with other messages and other rules.
-const API_VERSION: u32 = 1;
 
 /// The kernel runs this program for events such as a lost peer. An answer without meaning leaves the I/O frozen
 /// (`conn_try_outdate_peer` in drivers/block/drbd/drbd_nl.c), which is all that Mill needs.
@@ -139,9 +137,9 @@ impl Drbd {
         if !Path::new(HELPER_PARAMETER).exists() {
             return Ok(None);
         }
+        version::check_loaded()?;
         match generic::family(c"drbd") {
-            Ok(family) if family.version == API_VERSION => Ok(Some(Self { family: family.id })),
-            Ok(_) => Err(io::Error::other("the node has DRBD 9, and Mill needs the kernel's own DRBD 8.4")),
+            Ok(family) => Ok(Some(Self { family })),
             Err(Errno::NOENT) => Err(io::Error::other("DRBD isn't available in a network namespace")),
             Err(errno) => Err(errno.into()),
         }
@@ -149,12 +147,13 @@ impl Drbd {
 
     /// Returns true if [`Self::load`] would find the module. It loads nothing.
     pub(in crate::volumes) fn is_available() -> bool {
-        Self::find().is_ok_and(|found| found.is_some() || modprobe(&["--dry-run", "drbd"]).is_ok())
+        Self::find().is_ok_and(|found| found.is_some() || version::check_installed().is_ok())
     }
 
     /// Loads the module, and sets its helper.
     pub(in crate::volumes) fn load() -> io::Result<Self> {
         if Self::find()?.is_none() {
+            version::check_installed()?;
             modprobe(&["drbd"])?;
         }
         let drbd = Self::find()?.ok_or(io::ErrorKind::NotFound)?;
