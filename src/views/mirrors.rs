@@ -169,7 +169,13 @@ fn obstacle(view: &View<'_>, mirror: &Mirror, id: &VolumeId) -> Option<String> {
 fn reason_for_none(view: &View<'_>, id: &VolumeId) -> Option<String> {
     let cluster = view.cluster;
     let volume = cluster.volumes.get(id)?;
-    if cluster.nodes.contains_key(&volume.node) && !cluster.can_mirror(volume.node) {
+    if is_away(cluster, &view.down, volume.node) {
+        return Some(format!("{} is down or removed", volume.node_name));
+    }
+    if volume.is_missing() {
+        return Some(format!("{} doesn't find the data", volume.node_name));
+    }
+    if !cluster.can_mirror(volume.node) {
         return Some(format!("{} can't have a mirror: {LACKS_DRBD}", volume.node_name));
     }
     if volume.size.is_none()
