@@ -11,11 +11,11 @@ pub(crate) const RELEASES: [&str; 5] = ["bf3ebd3", "d4583ba", "2a6a27c", "071faa
 
 /// The log level with which the upgrade scenarios last passed. With any other level, `cargo xtask ci` builds the releases and
 /// runs the scenarios. Update it afterwards, which saves a new machine those builds.
-const TESTED_LEVEL: u32 = 28;
+const TESTED_LEVEL: u32 = 29;
 
 /// The same for the wire schema, as `git rev-parse --short=12 HEAD:protos/mill` prints it. With any other, CI runs
 /// the upgrade from the newest release.
-const TESTED_SCHEMA: &str = "470eb8decf89";
+const TESTED_SCHEMA: &str = "f6aac793c9d4";
 
 const SCHEMA: &str = "protos/mill";
 
