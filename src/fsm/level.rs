@@ -58,7 +58,7 @@ use mill_model::spec::defaults::{FIXED_RESOURCES, RESERVATION};
 ///     Records of adoptions. Outdated volumes and epochs. Copies of registry images. Domains. Availability. Disposable volumes.
 ///     Moves within a node. The pauses of backups. Mirrors.
 /// 29. Mirrors that gain, lose and enlarge volumes while they stay in sync. Former copies. New volumes that wait for their mirror.
-///     Primaries that are given up.
+///     Primaries that hang.
 pub const LEVEL: u32 = 29;
 
 /// The first at which a node may say what it is known by in the mesh.

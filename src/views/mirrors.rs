@@ -111,7 +111,7 @@ fn refused_growth(view: &View<'_>, mirror: &Mirror) -> Option<(VolumeId, String)
 fn problem(view: &View<'_>, mirror: &Mirror, id: &VolumeId) -> Option<String> {
     let cluster = view.cluster;
     own_problem(view, mirror, id).or_else(|| {
-        // A neighbour that is getting its mirror needs nobody's help.
+        // A neighbour that is getting its mirror is no problem.
         let other = cluster.unmirrored_neighbour(mirror)?;
         let reason = match cluster.mirror_of(&other) {
             Some(its_mirror) => own_problem(view, its_mirror, &other)?,

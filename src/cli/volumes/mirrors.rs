@@ -12,7 +12,7 @@ use crate::exit::Exit;
 use crate::follow::interrupted;
 use crate::ui::Ui;
 
-/// A mirror that reports neither progress nor a problem for this long is given up. Progress comes in tenths of its size.
+/// The wait ends if a mirror reports neither progress nor a problem for this long. Progress comes in tenths of its size.
 pub(crate) const STALLED_AFTER: Duration = Duration::from_secs(15 * 60);
 
 /// Each request asks all nodes for the usage of their volumes.
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
     use crate::fixtures::{self, Screen};
 
-    /// Answers with each status for ten minutes, and with the last for good. Returns the number of volumes that are left.
+    /// Answers with each status for ten minutes, and with the last from then on. Returns the number of volumes that are left.
     async fn wait_for(screen: &mut Screen, statuses: &[MirrorStatus]) -> usize {
         let begun = Instant::now();
         let list = async || {

@@ -33,7 +33,7 @@ pub(super) struct Facts<'a> {
     pub(super) is_handing_over: bool,
     /// False if the users need a volume that the secondary lacks.
     pub(super) may_take_over: bool,
-    /// True if the connection has been down for so long that the peer has had its chance to act, or the primary is given up.
+    /// True if the connection has been down for so long that the peer has had its chance to act, or the cluster has abandoned the primary.
     pub(super) is_overdue: bool,
 }
 

@@ -288,7 +288,7 @@ fn member_states(mirror: &Mirror, seen: &Observation) -> Vec<CopyState> {
     mirror.volumes.keys().zip(&seen.states).map(renumber).collect()
 }
 
-/// The secondary's copy of a volume is given up only if the primary's is complete.
+/// The secondary's copy of a volume is removed only if the primary's is complete.
 fn may_shrink(context: &Context<'_>, mirror: &Mirror, states: &[CopyState]) -> bool {
     let is_complete = |state: &CopyState| state.device.is_some_and(|it| it.disk == DiskState::Complete);
     context.cluster.level >= MIRROR_CHANGES

@@ -78,7 +78,7 @@ impl Mark {
     }
 }
 
-/// A full disk has no room for a new file, and a primary's writes wait for the mark. A line of the same length lies within one
+/// A full disk has no space for a new file, and a primary's writes wait for the mark. A line of the same length lies within one
 /// sector, which a disk writes whole or not at all.
 fn overwrite(path: &Path, line: &str, full: io::Error) -> io::Result<()> {
     match File::options().write(true).open(path) {

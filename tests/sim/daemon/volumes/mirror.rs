@@ -13,7 +13,7 @@ use crate::environment::drbd::MarkedImage;
 use crate::environment::storage::{Content, Stamp, Usage};
 use crate::world::World;
 
-type Changed = Result<(), OperationError>;
+type ChangeResult = Result<(), OperationError>;
 
 impl World {
     pub(super) fn change_mirror(&mut self, operation: &MirrorOperation) -> OperationResult {
@@ -116,7 +116,7 @@ impl World {
         self.expand_file_system(&copy.volume);
     }
 
-    fn resize_devices(&mut self, copy: &MirrorCopy) -> Changed {
+    fn resize_devices(&mut self, copy: &MirrorCopy) -> ChangeResult {
         let id = &copy.volume;
         self.enlarge_image(copy)?;
         let here = self.here.id;
@@ -141,7 +141,7 @@ impl World {
         }
     }
 
-    fn connect_copy(&mut self, copy: &MirrorCopy, connection: MirrorConnection) -> Changed {
+    fn connect_copy(&mut self, copy: &MirrorCopy, connection: MirrorConnection) -> ChangeResult {
         let nodes = self.truth.iter().flat_map(|(_, cluster)| cluster.nodes.values());
         let peer =
             nodes.filter(|node| node.address() == connection.peer_address).map(|node| node.facts.id).next();
@@ -154,7 +154,7 @@ impl World {
         Ok(())
     }
 
-    fn receive_copy(&mut self, copy: &MirrorCopy, connection: MirrorConnection) -> Changed {
+    fn receive_copy(&mut self, copy: &MirrorCopy, connection: MirrorConnection) -> ChangeResult {
         let id = &copy.volume;
         let is_created = self.here.marked.get(id).is_none_or(|image| image.stamp != copy.stamp);
         match self.here.marked.get(id) {

@@ -47,7 +47,7 @@ const BITMAP_AT: u32 = 72;
 /// The kernel refuses a smaller device. The superblock and the log also fit into it.
 const SIZE_UNIT: u64 = 1 << 20;
 
-/// What is known of an image when its device is created.
+/// The known content of an image when its device is created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::volumes) enum Content {
     Unknown,
