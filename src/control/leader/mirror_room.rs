@@ -99,7 +99,8 @@ pub(super) fn users_of<'a>(
     is_among: impl Fn(&VolumeName) -> bool,
 ) -> Vec<&'a ServiceSpec> {
     let anonymous = cluster.anonymous_volumes(&spec.name).filter(|(id, ..)| is_among(&id.name));
-    let owners: BTreeSet<_> = anonymous.map(|(.., owner)| &owner.service).collect();
+    let mut owners = BTreeSet::new();
+    owners.extend(anonymous.map(|(.., owner)| &owner.service));
     required_users(spec, |service| {
         owners.contains(&service.name) || service.container.persistent_volumes().any(|it| is_among(&it.name))
     })

@@ -72,7 +72,8 @@ impl<'a> Layout<'a> {
         let cluster = self.cluster;
         let mut candidates: Vec<_> =
             self.nodes.iter_mut().filter(|node| node.id != primary && cluster.can_mirror(node.id)).collect();
-        candidates.sort_by_key(|node| (Some(node.id) != present, Reverse(node.free.memory)));
+        candidates
+            .sort_unstable_by_key(|node| (Some(node.id) != present, Reverse(node.free.memory), node.id));
 
         let mut refusal = Unplaceable { misfits: BTreeMap::new() };
         for node in candidates {

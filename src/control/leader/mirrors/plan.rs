@@ -87,7 +87,9 @@ impl<'a> Planner<'a> {
                 && cluster.mirror_of(id).is_none()
                 && cluster.transfer_of(id).is_none()
         };
-        self.volumes().filter(is_ready).map(|(id, _)| id.name.clone()).collect()
+        let mut names = BTreeSet::new();
+        names.extend(self.volumes().filter(is_ready).map(|(id, _)| id.name.clone()));
+        names
     }
 
     /// Before the level of merges, the oldest mirror takes the `joining` volumes, and leaves its sync for that.
@@ -210,5 +212,7 @@ fn are_tied(cluster: &Cluster, mirror: &Mirror, volumes: &BTreeSet<VolumeName>) 
 }
 
 fn group(volumes: &BTreeSet<VolumeName>) -> VolumeGroup {
-    volumes.iter().map(|name| (name.clone(), None)).collect()
+    let mut group = VolumeGroup::new();
+    group.extend(volumes.iter().map(|name| (name.clone(), None)));
+    group
 }
