@@ -228,7 +228,12 @@ impl Cluster {
 
     /// Returns true if the primary has to disconnect, in order to apply a new plan or a new size.
     pub fn mirror_needs_change(&self, mirror: &Mirror) -> bool {
-        if mirror.plan.secondary != mirror.pair.secondary || mirror.planned_ids().next().is_some() {
+        // A copy that is being overwritten is of no use. Once it is complete, it covers the time until its successor is.
+        let is_only_copy_due = self.level >= MIRROR_CHANGES
+            && mirror.pair.phase == MirrorPhase::Copying
+            && mirror.former.is_none();
+        let changes_secondary = mirror.plan.secondary != mirror.pair.secondary && !is_only_copy_due;
+        if changes_secondary || mirror.planned_ids().next().is_some() {
             return true;
         }
         if self.level >= MIRROR_CHANGES && mirror.is_in_sync() {

@@ -179,6 +179,20 @@ fn drained_secondary_keeps_its_copy_until_the_next_is_in_sync() {
 }
 
 #[test]
+fn drained_secondary_first_completes_the_copy_that_it_receives() {
+    let mut world = in_sync();
+    step(&mut world, 1, MirrorStep::ContinueAlone);
+    step(&mut world, 2, MirrorStep::Ready);
+    step(&mut world, 1, MirrorStep::Start);
+    world.apply(Command::DrainNode { node: NodeId(2), drains: true }).unwrap();
+    rest(&mut world);
+    assert!(!world.cluster.mirror_needs_change(mirror(&world)));
+
+    step(&mut world, 1, MirrorStep::InSync);
+    assert!(world.cluster.mirror_needs_change(mirror(&world)));
+}
+
+#[test]
 fn replacements_leave_the_room_that_the_secondary_keeps() {
     let web = ServiceSpec {
         depends_on: vec!["a".parse().unwrap()],
