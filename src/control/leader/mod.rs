@@ -43,7 +43,8 @@ mod volume_sites;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use mill_fsm::{Cluster, Command, Entry, Runnable, StepState, Target};
+use mill_fsm::mirror::MirrorCommand;
+use mill_fsm::{Cluster, Command, DataCommand, Entry, Runnable, StepState, Target};
 use mill_model::outage::Outages;
 use mill_model::{NodeId, Phase, ServiceSpec, Timestamp, Timings, Workload};
 use mill_scheduler::Unplaceable;
@@ -75,6 +76,19 @@ pub struct Decision {
 impl Decision {
     fn wake_at(&mut self, at: Timestamp) {
         self.wake = Some(self.wake.map_or(at, |earlier| earlier.min(at)));
+    }
+
+    /// Returns true if the nodes will have less free CPU or memory than the state shows.
+    fn takes_resources(&self) -> bool {
+        self.commands.iter().any(|command| {
+            matches!(
+                command,
+                Command::PlaceAllocs(_)
+                    | Command::Data(DataCommand::Mirror(
+                        MirrorCommand::Create { .. } | MirrorCommand::Plan(..)
+                    ))
+            )
+        })
     }
 }
 

@@ -42,8 +42,14 @@ impl<'a> Planner<'a> {
         let mut joining = self.joining_volumes(needed.as_ref());
         if let Some(needed) = &needed {
             for mirror in self.mirrors() {
-                self.revise(mirror, needed, &mut joining);
+                if !self.decision.takes_resources() {
+                    self.revise(mirror, needed, &mut joining);
+                }
             }
+        }
+        // A secondary is chosen by its free resources. The next decision follows as soon as this one is applied.
+        if self.decision.takes_resources() {
+            return;
         }
         if !joining.is_empty() && cluster.can_mirror(self.primary) {
             self.create(&mut joining, random);
