@@ -220,7 +220,10 @@ impl Cluster {
             MirrorStep::Start => mirror.copy_complete_at = None,
             MirrorStep::Ahead => mirror.copy_complete_at = Some(self.time),
             MirrorStep::Promote => self.follow_primary(&mut mirror)?,
-            MirrorStep::InSync => self.drop_former_copy(&mut mirror),
+            MirrorStep::InSync => {
+                self.drop_former_copy(&mut mirror);
+                self.note_short_images(&mut mirror, &request.sizes);
+            }
             MirrorStep::Ready | MirrorStep::Leave => {}
         }
         // The users of a switch run again until the secondary has caught up.
@@ -261,6 +264,15 @@ impl Cluster {
                     .volumes
                     .insert(name.clone(), MirroredVolume { port, size, growth: None, renumbering: None });
                 mirror.copy_complete_at = None;
+            }
+        }
+    }
+
+    /// A primary whose disk was full has kept its smaller images. With their sizes in the state, they grow once it has the space.
+    fn note_short_images(&self, mirror: &mut Mirror, sizes: &BTreeMap<VolumeName, Bytes>) {
+        for (name, found) in sizes.iter().filter(|_| self.level >= MIRROR_CHANGES) {
+            if let Some(volume) = mirror.volumes.get_mut(name) {
+                volume.size = volume.size.min(*found);
             }
         }
     }

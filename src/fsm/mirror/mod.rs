@@ -143,7 +143,7 @@ pub struct MirrorRequest {
     pub epoch: MirrorEpoch,
     pub phase: MirrorPhase,
     pub step: MirrorStep,
-    /// The sizes of the node's images. A planned volume is added only if it is among them.
+    /// The sizes of the primary's images. A planned volume is added only if it is among them.
     pub sizes: BTreeMap<VolumeName, Bytes>,
 }
 

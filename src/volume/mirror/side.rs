@@ -330,7 +330,7 @@ fn operation_for(
 fn request(context: &Context<'_>, mirror: &Mirror, seen: &Observation, step: MirrorStep) -> Operation {
     let epoch = mirror.pair.epoch;
     let mut sizes = BTreeMap::new();
-    if step == MirrorStep::ContinueAlone {
+    if matches!(step, MirrorStep::ContinueAlone | MirrorStep::InSync) {
         for (copy, state) in seen.copies.iter().zip(&seen.states) {
             // A volume that was planned after the connection was closed lacks this epoch, and would count as outdated.
             let files = state.files.filter(|files| files.epoch == epoch);

@@ -193,6 +193,16 @@ fn drained_secondary_first_completes_the_copy_that_it_receives() {
 }
 
 #[test]
+fn image_that_a_full_primary_has_not_enlarged_still_has_to_grow() {
+    let mut world = in_sync();
+    let [id, _] = ids();
+    let size = Bytes(MIRROR_SIZE_MIN.0 * 2);
+    world.apply(MirrorCommand::Grow(id.clone(), size).into()).unwrap();
+    sync(&mut world);
+    assert_eq!(world.cluster.coming_size(mirror(&world), &id), Some(size));
+}
+
+#[test]
 fn replacements_leave_the_room_that_the_secondary_keeps() {
     let web = ServiceSpec {
         depends_on: vec!["a".parse().unwrap()],
