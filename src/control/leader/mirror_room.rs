@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use mill_fsm::mirror::Mirror;
+use mill_fsm::mirror::{Mirror, required_users};
 use mill_fsm::{Cluster, Node};
 use mill_model::names::VolumeName;
 use mill_model::{NodeId, ProjectName, ProjectSpec, Resources, ServiceSpec, Workload};
@@ -104,20 +104,6 @@ pub(super) fn users_of<'a>(
     required_users(spec, |service| {
         owners.contains(&service.name) || service.container.persistent_volumes().any(|it| is_among(&it.name))
     })
-}
-
-/// As [`users_of`], for the services for which `uses` is true.
-pub(super) fn required_users(spec: &ProjectSpec, uses: impl Fn(&ServiceSpec) -> bool) -> Vec<&ServiceSpec> {
-    let mut users = vec![];
-    for owner in spec.services.iter().filter(|service| service.container.network_owner().is_none()) {
-        let is_together =
-            |it: &&ServiceSpec| it.name == owner.name || it.container.network_owner() == Some(&owner.name);
-        let together = || spec.services.iter().filter(is_together);
-        if together().any(&uses) && together().any(ServiceSpec::requires_high_availability) {
-            users.extend(together());
-        }
-    }
-    users
 }
 
 /// Takes the room for all replicas of a service from a node.

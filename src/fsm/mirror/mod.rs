@@ -25,7 +25,7 @@ use mill_model::{Bytes, NodeId, ProjectName, Timestamp, VolumeId};
 
 pub use growth::{Growth, GrowthPhase};
 pub use pair::{MirrorPhase, MirrorStep, Pair};
-pub use required::mirrored_by;
+pub use required::{keeps_anonymous_volume, mirrored_by, required_users};
 
 use crate::cluster::Cluster;
 use crate::level::MIRROR_CHANGES;

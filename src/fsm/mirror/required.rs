@@ -30,6 +30,27 @@ pub fn mirrored_by(target: &ProjectSpec) -> Vec<VolumeId> {
     ids
 }
 
+/// Lists the services for which `uses` is true and that require high availability, with their owners and sidecars. A mirror's
+/// secondary reserves their CPU and memory.
+pub fn required_users(spec: &ProjectSpec, uses: impl Fn(&ServiceSpec) -> bool) -> Vec<&ServiceSpec> {
+    let mut users = vec![];
+    for owner in spec.services.iter().filter(|service| service.container.network_owner().is_none()) {
+        let is_together =
+            |it: &&ServiceSpec| it.name == owner.name || it.container.network_owner() == Some(&owner.name);
+        let together = || spec.services.iter().filter(is_together);
+        if together().any(&uses) && together().any(ServiceSpec::requires_high_availability) {
+            users.extend(together());
+        }
+    }
+    users
+}
+
+/// Returns true if a service's anonymous volumes get a mirror when it requires high availability.
+pub fn keeps_anonymous_volume(spec: &ServiceSpec) -> bool {
+    let mut anonymous = spec.container.options.anonymous_volumes.iter();
+    has_one_replica(spec) && anonymous.any(|volume| !spec.is_disposable(&volume.path))
+}
+
 impl Cluster {
     /// Returns the existing volumes of a project that need a mirror, with those that need the same node.
     pub fn volumes_to_mirror(&self, project: &ProjectName) -> BTreeSet<VolumeName> {

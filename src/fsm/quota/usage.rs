@@ -11,6 +11,8 @@ use mill_model::spec::VolumeKind;
 use mill_model::{Bytes, ContainerSpec, ProjectName, ProjectSpec, ServiceSpec, VolumeId, Workload};
 
 use crate::Cluster;
+use crate::level::MIRROR_CHANGES;
+use crate::mirror::{keeps_anonymous_volume, mirrored_by, required_users};
 
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct Usage {
@@ -96,6 +98,12 @@ impl Usage {
         usage
     }
 
+    /// The resources that a mirror's secondary reserves for one replica.
+    fn on_secondary(container: &ContainerSpec) -> Self {
+        let reserved = container.reservation();
+        Self { cpu: reserved.cpu.0.into(), memory: reserved.memory.0, ..Self::default() }
+    }
+
     fn of_volume(size: Option<Bytes>) -> Self {
         Self { volumes: 1, volume_bytes: size.unwrap_or(BUDGETED_VOLUME).0, ..Self::default() }
     }
@@ -129,15 +137,18 @@ impl Ledger {
         let replicas_of = |service: &ServiceSpec| {
             if service.per_node { cluster.nodes.len() as u64 } else { service.replicas.into() }
         };
+        let mirrored = if cluster.level >= MIRROR_CHANGES { users_of_mirrors(spec) } else { vec![] };
         for (name, container, _) in spec.workloads() {
             // A service without replicas counts too. Otherwise a budget wouldn't limit the number of projects.
             let replicas =
                 spec.service(container.network_owner().unwrap_or(name)).map_or(1, replicas_of).max(1);
             let workload = Workload { project: spec.name.clone(), name: name.clone() };
+            let mut each = Usage::of_container(container);
+            if mirrored.iter().any(|service| service.name == *name) {
+                each.add(Usage::on_secondary(container));
+            }
             let known = self.workloads.entry(workload).or_default();
-            known.merge(Usage::of_container(container), |known, each| {
-                known.max(each.saturating_mul(replicas))
-            });
+            known.merge(each, |known, each| known.max(each.saturating_mul(replicas)));
             self.note_mounts(&spec.name, container);
         }
     }
@@ -159,4 +170,12 @@ impl Ledger {
         }
         total
     }
+}
+
+fn users_of_mirrors(spec: &ProjectSpec) -> Vec<&ServiceSpec> {
+    let mirrored = mirrored_by(spec);
+    required_users(spec, |service| {
+        let mut mounts = service.container.persistent_volumes();
+        mounts.any(|mount| mirrored.iter().any(|id| id.name == mount.name)) || keeps_anonymous_volume(service)
+    })
 }

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use mill_fsm::Cluster;
+use mill_fsm::mirror::{keeps_anonymous_volume, required_users};
 use mill_model::names::VolumeName;
 use mill_model::{NodeId, ProjectName, ProjectSpec, Resources, ServiceSpec, VolumeId, Workload};
 use mill_scheduler::{Unplaceable, VolumeSite};
@@ -40,13 +41,10 @@ impl<'a> Layout<'a> {
 
     /// Takes the room that the secondaries of a planned project will keep. Its replicas must have their nodes.
     pub(super) fn plan_secondaries(&mut self, target: &'a ProjectSpec) {
-        let needs_mirror = |spec: &ServiceSpec| {
-            let mut anonymous = spec.container.options.anonymous_volumes.iter();
-            self.has_mirrored_volume(&target.name, spec)
-                || spec.replicas <= 1 && !spec.per_node && anonymous.any(|it| !spec.is_disposable(&it.path))
-        };
+        let needs_mirror =
+            |spec: &ServiceSpec| self.has_mirrored_volume(&target.name, spec) || keeps_anonymous_volume(spec);
         let mut groups: BTreeMap<_, Vec<&ServiceSpec>> = BTreeMap::new();
-        for user in mirror_room::required_users(target, needs_mirror) {
+        for user in required_users(target, needs_mirror) {
             let owner = user.container.network_owner().and_then(|name| target.service(name)).unwrap_or(user);
             let placed =
                 self.projects.get(&target.name).into_iter().flatten().find(|it| it.spec.name == owner.name);
