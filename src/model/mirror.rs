@@ -39,6 +39,8 @@ pub struct MirrorConnection {
     pub key: MirrorKey,
     pub own_address: IpAddr,
     pub peer_address: IpAddr,
+    /// True if the secondary's clean copies keep their metadata, so that only the later changes are sent.
+    pub resumes: bool,
 }
 
 /// A copy as its node finds it.
@@ -63,6 +65,8 @@ pub struct CopyFiles {
     pub epoch: MirrorEpoch,
     /// True if the copy has taken writes that its peer's disk didn't.
     pub is_ahead: bool,
+    /// True if the node has shut down while the copy was in sync, and the image hasn't changed since.
+    pub is_clean: bool,
 }
 
 /// The state of a DRBD device.

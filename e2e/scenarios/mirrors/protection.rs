@@ -8,8 +8,8 @@ use crate::harness::{Context as _, Failed, Machine, PollResult, until};
 
 const FILES: &str = "/var/lib/mill/volumes/shop/files";
 
-/// The part of a new volume of 1 GiB that its first copy may read. Its empty file system takes 33 MiB at most.
-const FIRST_COPY_KIB_MAX: u64 = 64 << 10;
+/// The part of a volume of 1 GiB that a short copy may read. Its empty file system takes 33 MiB at most.
+const SHORT_COPY_KIB_MAX: u64 = 64 << 10;
 
 pub(super) fn run(_: &Machine, guests: Vec<Guest>) -> Result<(), Failed> {
     let mut shop = Shop::new(Database::Program, guests);
@@ -20,7 +20,7 @@ pub(super) fn run(_: &Machine, guests: Vec<Guest>) -> Result<(), Failed> {
 
     let uploads = uploads(&shop);
     shop.deploy_with("high", r#"size="32M""#, &uploads)?;
-    copies_only_the_data_of_a_new_volume(&shop, roles)?;
+    has_read_little(&shop.guests[roles.primary])?;
     shop.deploy_with("high", r#"size="96M""#, &uploads)?;
     shop.has_grown(roles.primary)?;
     shop.mill()?.ok(&["undeploy", "shop", "--yes"])?;
@@ -33,7 +33,10 @@ pub(super) fn run(_: &Machine, guests: Vec<Guest>) -> Result<(), Failed> {
     let roles = shop.recover()?;
     continues_with_a_full_disk(&mut shop, roles)?;
     let roles = shop.recover()?;
-    halts_without_losing_its_cache(&shop, roles)
+    halts_without_losing_its_cache(&shop, roles)?;
+    catches_up_after_a_reboot(&mut shop, roles.primary)?;
+    halt(&shop.guests[roles.primary], "true")?;
+    catches_up_after_a_reboot(&mut shop, roles.primary)
 }
 
 /// A service that shares a volume of the database, has a new one, and takes 10 s to stop.
@@ -52,15 +55,15 @@ fn uploads(shop: &Shop) -> String {
     )
 }
 
-fn copies_only_the_data_of_a_new_volume(shop: &Shop, roles: Roles) -> Result<(), Failed> {
+fn has_read_little(node: &Guest) -> Result<(), Failed> {
     let most_read = r"grep -o 'dr:[0-9]*' /proc/drbd | cut -d: -f2 | sort -n | tail -1";
-    let read = shop.guests[roles.primary].shell(most_read)?;
+    let read = node.shell(most_read)?;
     let kib: u64 = read.trim().parse().or_fail(&read)?;
-    let log = shop.guests[roles.primary].shell("dmesg | grep drbd | tail -40")?;
-    expect(kib < FIRST_COPY_KIB_MAX, "the empty blocks weren't read", format_args!("{kib} KiB\n{log}"))
+    let log = node.shell("dmesg | grep drbd | tail -40")?;
+    expect(kib < SHORT_COPY_KIB_MAX, "equal blocks weren't read", format_args!("{kib} KiB\n{log}"))
 }
 
-/// DRBD was told that the blocks of the new volume and of the growth are equal.
+/// Checks the blocks that DRBD hasn't compared.
 fn has_equal_images(shop: &Shop, roles: Roles) -> Result<(), Failed> {
     let primary = &shop.guests[roles.primary];
     for volume in [DATA, FILES] {
@@ -100,14 +103,30 @@ fn continues_with_a_full_disk(shop: &mut Shop, roles: Roles) -> Result<(), Faile
 fn halts_without_losing_its_cache(shop: &Shop, roles: Roles) -> Result<(), Failed> {
     let primary = &shop.guests[roles.primary];
     until("the uploads run", RECOVERS_WITHIN, || primary.shell("pgrep -f stubborn$").map(PollResult::Yes))?;
-    // The daemon's parent would start it again.
-    primary.shell(r#"kill -9 $(ps -o ppid= -p "$(cat /run/daemon.pid)"); kill $(cat /run/daemon.pid)"#)?;
-    until("the daemon has ended", RECOVERS_WITHIN, || {
-        primary.shell("! kill -0 $(cat /run/daemon.pid)").map(PollResult::Yes)
-    })?;
-    primary.shell(&format!(r#"echo uploaded >{FILES}/upload && "$BINARY" halt"#))?;
+    halt(primary, &format!("echo uploaded >{FILES}/upload"))?;
     until("the secondary has the file that was only in the cache", RECOVERS_WITHIN, || {
         shop.guests[roles.secondary].shell(&format!("grep -x uploaded {FILES}/upload")).map(PollResult::Yes)
     })?;
     shop.is_served_by(roles.secondary)
+}
+
+/// The node has halted. A full comparison would read all of its image.
+fn catches_up_after_a_reboot(shop: &mut Shop, node: usize) -> Result<(), Failed> {
+    shop.guests[node].cut_power()?;
+    let primary = shop.serves()?;
+    shop.guests[primary].shell(&format!("dd if=/dev/urandom of={FILES}/later bs=1M count=2 conv=fsync"))?;
+    let roles = shop.recover()?;
+    expect(roles.secondary == node, "the node is the secondary again", roles)?;
+    has_read_little(&shop.guests[node])?;
+    has_equal_images(shop, roles)
+}
+
+/// Ends the daemon, runs a last command, and stops the node's containers and volumes.
+fn halt(node: &Guest, last_command: &str) -> Result<(), Failed> {
+    // The daemon's parent would start it again.
+    node.shell(r#"kill -9 $(ps -o ppid= -p "$(cat /run/daemon.pid)"); kill $(cat /run/daemon.pid)"#)?;
+    until("the daemon has ended", RECOVERS_WITHIN, || {
+        node.shell("! kill -0 $(cat /run/daemon.pid)").map(PollResult::Yes)
+    })?;
+    node.shell(&format!(r#"{last_command} && "$BINARY" halt"#)).map(drop)
 }

@@ -9,11 +9,13 @@
 //! 3. **A primary writes alone only after its own request has succeeded.** Its view of the agreement may be old.
 //! 4. **A node connects once in each epoch.** After it has closed the connection, its request may still be on its way.
 //! 5. **A copy is complete only while its device has run since it was filled.** After a boot, a secondary may lack its cache or be
-//!    a restored snapshot. So it never takes over, and it is compared block by block.
+//!    a restored snapshot. So it never takes over, and it is compared block by block, unless rule 10 applies.
 //! 6. **After a boot, a primary waits for a secondary that was connected.** That may have writes which its own disk has failed.
 //! 7. **A secondary with such writes doesn't leave.** It takes over, or a person decides.
 //! 8. **A primary whose disk has an earlier epoch doesn't start.** It was restored from a snapshot.
 //! 9. **A deposed primary kills its containers before it lets their writes end.** DRBD reports those as done.
+//! 10. **A copy that was shut down in sync gets only the later changes, but only in the next epoch.** No copy can have begun since,
+//!     because that needs the node's own request. A snapshot from before the shutdown isn't clean, and a later restore comes too late.
 
 use mill_fsm::mirror::{MirrorPhase, MirrorStep, Pair};
 use mill_model::NodeId;
@@ -57,6 +59,8 @@ pub(super) enum Action {
     Close,
     Serve,
     Connect,
+    /// As [`Self::Connect`], for a secondary whose clean copies keep their metadata.
+    Resume,
     Release,
     Stop,
 }
@@ -167,7 +171,9 @@ fn as_secondary(facts: &Facts<'_>) -> Action {
     let has_connected = !facts.any_files(|files| files.epoch < pair.epoch);
     match pair.phase {
         MirrorPhase::Left | MirrorPhase::Ahead => return Action::Wait,
-        MirrorPhase::Alone if !has_connected => return Action::Connect,
+        MirrorPhase::Alone if !has_connected => {
+            return if may_resume(facts) { Action::Resume } else { Action::Connect };
+        }
         _ => {}
     }
 
@@ -189,6 +195,12 @@ fn as_secondary(facts: &Facts<'_>) -> Action {
         MirrorPhase::Copying | MirrorPhase::InSync if is_ahead => MirrorStep::Ahead,
         _ => MirrorStep::Leave,
     })
+}
+
+/// In the phase [`MirrorPhase::Alone`], the primary's epoch is the one before the present.
+fn may_resume(facts: &Facts<'_>) -> bool {
+    facts.any_files(|files| files.is_clean)
+        && !facts.any_files(|files| files.is_clean && files.epoch != facts.pair.primary_epoch)
 }
 
 /// Returns `None` if the secondary has a reason to leave its peer.

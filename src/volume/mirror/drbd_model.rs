@@ -15,6 +15,7 @@ pub struct Replica {
     pub has_gap: bool,
     pub epoch: MirrorEpoch,
     pub is_ahead: bool,
+    pub is_clean: bool,
     pub device: Option<Device>,
 }
 
@@ -48,6 +49,7 @@ impl Replica {
             has_gap: !has_all,
             epoch: MirrorEpoch(0),
             is_ahead: false,
+            is_clean: false,
             device: None,
         }
     }
@@ -55,7 +57,12 @@ impl Replica {
     pub fn inspect(&self) -> CopyState {
         CopyState {
             waiting_io: None,
-            files: Some(CopyFiles { size: Some(Bytes(1)), epoch: self.epoch, is_ahead: self.is_ahead }),
+            files: Some(CopyFiles {
+                size: Some(Bytes(1)),
+                epoch: self.epoch,
+                is_ahead: self.is_ahead,
+                is_clean: self.is_clean,
+            }),
             device: self.state(),
             remaining: Bytes(0),
         }
@@ -115,17 +122,32 @@ impl Replica {
         }
     }
 
-    /// Gives a secondary a new device, unless the present one has only lost its connection.
-    pub fn prepare_to_receive(&mut self, device: Device) {
+    /// Removes the device of a machine that shuts down, after its containers have ended.
+    pub fn shut_down(&mut self) {
+        self.is_clean |= matches!(self.link(), Link::Connected { peer_disk: DiskState::Complete, .. })
+            && self.has_disk(DiskState::Complete)
+            && !self.is_ahead;
+        self.flush();
+        self.device = None;
+    }
+
+    /// Replaces the mark beside the image.
+    pub const fn mark(&mut self, epoch: MirrorEpoch) {
+        self.epoch = epoch;
+        self.is_clean = false;
+    }
+
+    /// Gives a secondary a device, unless the present one has only lost its connection.
+    pub fn prepare_to_receive(&mut self, keeps_metadata: bool) {
         let is_intact = self.link() != Link::Closed && !self.is_ahead && !self.has_disk(DiskState::Failed);
         if !is_intact {
-            self.device = Some(device);
+            self.device = Some(Device { is_new: !keeps_metadata, ..Device::NEW });
             self.is_ahead = false;
         }
     }
 
     pub fn connect(&mut self, epoch: MirrorEpoch) {
-        self.epoch = epoch;
+        self.mark(epoch);
         self.lose_link(Link::Waiting);
     }
 

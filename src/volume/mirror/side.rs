@@ -127,7 +127,7 @@ impl Side {
         match action {
             // Without a leader, a closed connection would stop the primary's writes for nothing.
             Action::Close if !seen.has_leader => self.catch_up(),
-            Action::Connect if has_leftovers(context, mirror) => {
+            Action::Connect | Action::Resume if has_leftovers(context, mirror) => {
                 self.rest(context, mirror, states, Action::Wait)
             }
             Action::Wait
@@ -238,7 +238,7 @@ impl Procedure for Side {
             }
             (Step::Acting(action, epoch), _) => {
                 self.memory = Memory::after(action, epoch);
-                if matches!(action, Action::Serve | Action::Connect) {
+                if matches!(action, Action::Serve | Action::Connect | Action::Resume) {
                     self.failure = None;
                 }
                 // If the new epoch doesn't help, the next one must not follow at once.
@@ -322,6 +322,10 @@ fn operation_for(
         Action::Serve => MirrorOperation::Serve(members()),
         Action::Connect if is_primary => MirrorOperation::Connect(members(), connection(context, mirror)?),
         Action::Connect => MirrorOperation::Receive(members(), connection(context, mirror)?),
+        Action::Resume => {
+            let connection = MirrorConnection { resumes: true, ..connection(context, mirror)? };
+            MirrorOperation::Receive(members(), connection)
+        }
         Action::Release => MirrorOperation::Release(mirror.volume_ids().collect()),
         Action::Stop => MirrorOperation::Stop(mirror.volume_ids().collect()),
     }))
@@ -364,6 +368,7 @@ fn connection(context: &Context<'_>, mirror: &Mirror) -> Option<MirrorConnection
         key: mirror.key,
         own_address: address(context.node)?,
         peer_address: address(peer_of(context, mirror)?)?,
+        resumes: false,
     })
 }
 

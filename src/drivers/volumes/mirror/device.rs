@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io;
 use std::net::SocketAddr;
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -22,6 +22,7 @@ use super::super::mapped_image::{self, MappedImage};
 use super::super::stamp;
 use super::flush_bypass::FlushBypass;
 use super::{Mark, users};
+use crate::files;
 
 /// udev and device-mapper close a device some milliseconds after Mill has let go of it.
 const BUSY_ATTEMPTS: usize = 40;
@@ -104,7 +105,7 @@ impl MirrorDevice {
                 (Some(mirror), None) => Content::New(mirror),
                 _ => Content::Unknown,
             };
-            self.create(drbd, copy, content)?;
+            self.create(drbd, copy, Some(content))?;
         }
 
         let minor = drbd.resource(&self.name)?.and_then(|it| it.minor).ok_or(io::ErrorKind::NotFound)?;
@@ -123,11 +124,12 @@ impl MirrorDevice {
     }
 
     /// Gives a secondary a device that may be overwritten. It keeps the present one if that has only lost its connection, because the
-    /// primary then knows which blocks differ.
+    /// primary then knows which blocks differ. With `resumes`, the same goes for the metadata of a clean copy.
     pub(in crate::volumes) fn prepare_to_receive(
         &self,
         copy: &MirrorCopy,
         has_grown: bool,
+        resumes: bool,
     ) -> io::Result<()> {
         let drbd = Drbd::load()?;
         let is_intact = |it: Resource| {
@@ -137,7 +139,37 @@ impl MirrorDevice {
             return Ok(());
         }
         self.remove()?;
-        self.create(drbd, copy, copy.new_in.map_or(Content::Unknown, Content::Blank))
+        if resumes && self.read_files(copy, None)?.is_clean {
+            let Err(error) = self.create(drbd, copy, None) else { return Ok(()) };
+            warn!(image = %self.image.display(), %error, "a mirror's copy is compared in full");
+        }
+        self.create(drbd, copy, Some(copy.new_in.map_or(Content::Unknown, Content::Blank)))
+    }
+
+    /// Returns true if the device is connected, and both disks are complete.
+    pub(in crate::volumes) fn is_in_sync(&self) -> io::Result<bool> {
+        Ok(self.resource()?.is_some_and(|it| {
+            it.state.disk == DiskState::Complete
+                && matches!(it.state.link, Link::Connected { peer_disk: DiskState::Complete, .. })
+        }))
+    }
+
+    /// Removes a secondary device that was in sync a moment ago, and marks its copy as clean if that is whole and on disk.
+    pub(in crate::volumes) fn shut_down(&self) -> io::Result<()> {
+        self.close()?;
+        let is_whole = |it: Resource| {
+            !it.state.is_primary && it.state.disk == DiskState::Complete && it.is_ahead == Some(false)
+        };
+        let Some(mark) = Mark::read(&self.point)? else { return Ok(()) };
+        if !self.resource()?.is_some_and(is_whole) {
+            return Ok(());
+        }
+        self.remove()?;
+        // The next daemon would do this, which changes the image's time.
+        Image::at(&self.point).fill_holes().map_err(io::Error::other)?;
+        files::sync(&self.image)?;
+        files::sync(&self.metadata_path())?;
+        Mark { clean_at: Some(self.modified_at()?), ..mark }.write(&self.point)
     }
 
     /// Marks the epoch first, so that no crash lets it connect twice.
@@ -259,7 +291,13 @@ impl MirrorDevice {
                 Some(is_ahead) => is_ahead,
                 None => metadata::is_ahead(&self.metadata_path())?,
             },
+            is_clean: has_data && mark.and_then(|mark| mark.clean_at) == Some(self.modified_at()?),
         })
+    }
+
+    fn modified_at(&self) -> io::Result<i128> {
+        let image = self.image.metadata()?;
+        Ok(i128::from(image.mtime()) * 1_000_000_000 + i128::from(image.mtime_nsec()))
     }
 
     /// Returns true if the device is left from an earlier image, as after the data directory was wiped without a reboot.
@@ -277,7 +315,8 @@ impl MirrorDevice {
         Ok(whole_blocks(Bytes(self.image.metadata()?.len())))
     }
 
-    fn create(&self, drbd: Drbd, copy: &MirrorCopy, content: Content) -> io::Result<()> {
+    /// Without `content`, the device gets the metadata of the last one.
+    fn create(&self, drbd: Drbd, copy: &MirrorCopy, content: Option<Content>) -> io::Result<()> {
         // Through the page cache, a secondary would acknowledge a write that its disk later fails, and DRBD wouldn't notice.
         let no_direct_io = || io::Error::other("the node's file system doesn't support direct I/O");
         let image = File::options().read(true).write(true).custom_flags(libc::O_DIRECT).open(&self.image);
@@ -289,7 +328,11 @@ impl MirrorDevice {
         }
 
         let path = self.metadata_path();
-        let metadata = LoopDevice::attach(&metadata::create(&path, &image, content)?, &path)?;
+        let metadata = match content {
+            Some(content) => metadata::create(&path, &image, content)?,
+            None => metadata::reopen(&path)?,
+        };
+        let metadata = LoopDevice::attach(&metadata, &path)?;
         // No other mirror of the cluster has this number.
         let minor = copy.port.into();
         drbd.create(&self.name, minor, &data.path()?, &metadata.path()?).inspect_err(|_| drop(self.remove()))

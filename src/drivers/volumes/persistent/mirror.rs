@@ -43,9 +43,24 @@ pub(super) fn read_marks(directory: &Path) -> BTreeMap<VolumeId, Option<Timestam
 impl LocalVolumes {
     /// Stops the mirrors of a machine that goes down, so that their peers needn't wait for it, and no unmount hangs on a frozen device.
     pub async fn stop_mirrors(&self) {
+        // A peer disconnects all volumes as soon as the first is released.
+        let mut in_sync = vec![];
+        for id in self.marked_copies().into_keys() {
+            if self.volume(&id).on_mirror("look at", |device, _| device.is_in_sync()).await.unwrap_or(false) {
+                in_sync.push(id);
+            }
+        }
         for id in self.marked_copies().keys() {
             if let Err(error) = self.release_copy(id).await {
                 warn!(volume = %id, error = error_chain(&error), "a volume is stopped with unwritten changes");
+                in_sync.retain(|other| other != id);
+            }
+        }
+        for id in &in_sync {
+            let volume = self.volume(id);
+            let shut_down = volume.on_mirror("stop", |device, _| device.shut_down());
+            if let Err(error) = self.unless_disk_hangs(shut_down).await {
+                warn!(volume = %id, error = error_chain(&error), "a mirror is compared in full after the boot");
             }
         }
         for id in self.marked_copies().keys() {
@@ -321,8 +336,9 @@ async fn receive(
         // Only a file that was just created is known to have zeros.
         let copy = MirrorCopy { new_in: copy.new_in.filter(|_| !existed), ..copy };
         let device = MirrorDevice::at(point);
-        let connected =
-            device.prepare_to_receive(&copy, has_grown).and_then(|()| device.connect(&copy, connection));
+        let connected = device
+            .prepare_to_receive(&copy, has_grown, connection.resumes)
+            .and_then(|()| device.connect(&copy, connection));
         connected.map_err(system("mirror", point))
     };
     volume.off_thread(receive).await

@@ -3,6 +3,7 @@
 //! A breadth-first search tries every order of events with a limited number of faults. Views of the agreement lag, requests arrive
 //! late, and anything may happen between a node's look at its device and its action.
 
+mod event;
 mod world;
 
 use std::collections::btree_map::Entry;
@@ -11,7 +12,8 @@ use std::hash::{Hash as _, Hasher};
 
 use mill_fsm::mirror::MirrorPhase;
 
-use world::{Event, Fault, Omission, World};
+use event::{Event, Fault, Omission};
+use world::World;
 
 /// The shortest known losses under simpler rules need three faults.
 const FAULTS_MAX: u8 = 3;
@@ -47,6 +49,17 @@ fn survivor_serves_while_the_other_node_stays_off() {
     for dead in [0, 1] {
         let cut = in_sync.after(Event::Fault(Fault::PowerCut(dead)));
         assert!(settle(cut, Some(dead)).is_serving(), "without node {dead}");
+    }
+}
+
+#[test]
+fn node_that_has_shut_down_in_sync_keeps_its_metadata() {
+    let in_sync = settle(World::new(None), None);
+    for node in [0, 1] {
+        for (fault, resumes) in [(Fault::Reboot(node), true), (Fault::PowerCut(node), false)] {
+            let alone = settle(in_sync.after(Event::Fault(fault)), Some(node)).after(Event::CatchUp(node));
+            assert_eq!(alone.resumes(node), resumes, "{fault:?}");
+        }
     }
 }
 

@@ -6,6 +6,7 @@ use mill_model::mirror::{DeviceState, DiskState, Link, MirrorEpoch};
 
 use super::super::decision::{Action, Facts, Memory, Obstacle, decide};
 use super::super::drbd_model::{self as drbd, Device, Replica};
+use super::event::{Event, Fault, Omission};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct World {
@@ -18,6 +19,8 @@ pub(super) struct World {
     pub(super) faults: u8,
     /// The node whose disk was restored to a snapshot of the present epoch. Only its peer's running device reveals that.
     reverted: Option<usize>,
+    /// A snapshot of the node that has shut down last, from the time in which it was off.
+    snapshot: Option<(usize, Replica)>,
     omission: Option<Omission>,
 }
 
@@ -39,91 +42,6 @@ enum Wish {
     Switch,
 }
 
-/// Nodes are named by their index.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Event {
-    CatchUp(usize),
-    Decide(usize),
-    /// As [`Self::Decide`], with a connection that is overdue.
-    TimeOut(usize),
-    Act(usize),
-    CommitLateRequest(usize),
-    NoticeLostPeer(usize),
-    /// Names the primary, or either node if there is none.
-    Handshake(usize),
-    FinishCopy(usize),
-    Write(usize),
-    Fault(Fault),
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Fault {
-    PowerCut(usize),
-    KillDaemon(usize),
-    /// It works again for the next device.
-    FailDisk(usize),
-    /// The node notices it first.
-    BreakConnection(usize),
-    /// It gives up a peer that is still connected, or would have come back.
-    EarlyTimeOut(usize),
-    RestoreEarlierEpoch(usize),
-    RestorePresentEpoch(usize),
-    ChangePlan,
-    BeginSwitch,
-}
-
-/// A rule that the model breaks on purpose, by the number that [`super::super::decision`] gives it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) enum Omission {
-    /// Breaks rule 1.
-    StaysConnected,
-    /// Breaks rule 2.
-    KeepsCache,
-    /// Breaks rule 3.
-    IgnoresRefusal,
-    /// Breaks rule 4.
-    ConnectsTwice,
-    /// Breaks rule 5.
-    TrustsCopyAfterBoot,
-    /// Breaks rule 5.
-    KeepsMetadata,
-    /// Breaks rule 6.
-    StartsWithoutSecondary,
-    /// Breaks rule 7.
-    LeavesWhenAhead,
-    /// Breaks rule 8.
-    IgnoresEarlierEpoch,
-    /// Breaks rule 9.
-    ResumesContainers,
-    /// The agreement accepts a request of any epoch.
-    AcceptsLateRequests,
-}
-
-impl Omission {
-    pub(super) const ALL: [Self; 11] = [
-        Self::StaysConnected,
-        Self::KeepsCache,
-        Self::IgnoresRefusal,
-        Self::ConnectsTwice,
-        Self::TrustsCopyAfterBoot,
-        Self::KeepsMetadata,
-        Self::StartsWithoutSecondary,
-        Self::LeavesWhenAhead,
-        Self::IgnoresEarlierEpoch,
-        Self::ResumesContainers,
-        Self::AcceptsLateRequests,
-    ];
-}
-
-impl Event {
-    pub(super) const fn node(self) -> Option<usize> {
-        match self {
-            Self::CatchUp(node) | Self::Decide(node) | Self::TimeOut(node) | Self::Act(node) => Some(node),
-            _ => None,
-        }
-    }
-}
-
 impl World {
     /// The first node has the data, and has just been told of the mirror.
     pub(super) fn new(omission: Option<Omission>) -> Self {
@@ -141,12 +59,17 @@ impl World {
             wish: Wish::None,
             faults: 0,
             reverted: None,
+            snapshot: None,
             omission,
         }
     }
 
     pub(super) fn is_serving(&self) -> bool {
         (0..2).any(|node| self.pair.primary == id(node) && self.can_write(node))
+    }
+
+    pub(super) fn resumes(&self, node: usize) -> bool {
+        self.choose(node, false).is_some_and(|(action, _)| action == Action::Resume)
     }
 
     pub(super) fn events(&self, faults_max: u8) -> Vec<Event> {
@@ -182,6 +105,8 @@ impl World {
                     let is_lost = target.has_all && !source.has_all;
                     target.miss_write();
                     self.has_lost_a_write |= is_lost;
+                    // The primary's bitmap forgets the blocks that it sends.
+                    self.snapshot.iter_mut().for_each(|(_, copy)| copy.has_gap |= !copy.has_all);
                 }
             }
             Event::FinishCopy(node) => {
@@ -200,7 +125,8 @@ impl World {
     /// Only the order of epochs matters, so states that differ in their numbers are the same.
     fn renumber_epochs(&mut self) {
         let mut epochs = vec![&mut self.pair.epoch, &mut self.pair.primary_epoch];
-        epochs.extend(self.copies.iter_mut().map(|copy| &mut copy.epoch));
+        let snapshot = self.snapshot.iter_mut().map(|(_, copy)| copy);
+        epochs.extend(self.copies.iter_mut().chain(snapshot).map(|copy| &mut copy.epoch));
         for Daemon { view, memory, action, late_request } in &mut self.daemons {
             let of_requests =
                 action.iter_mut().map(|it| &mut it.1).chain(late_request.iter_mut().map(|it| &mut it.1));
@@ -253,14 +179,17 @@ impl World {
         let is_covered =
             is_in_sync && own.is_connected() && peer.is_connected() && peer.has_disk(DiskState::Complete);
         let has_copy = peer.has_all && (!is_primary || self.pair.primary_epoch > MirrorEpoch(0));
+        let has_snapshot = self.snapshot.is_some_and(|(of, _)| of == node);
         let possible = [
             (may_fail, Fault::PowerCut(node)),
+            (may_fail && own.is_connected(), Fault::Reboot(node)),
             (true, Fault::KillDaemon(node)),
             (may_fail && own.device.is_some() && !own.has_disk(DiskState::Failed), Fault::FailDisk(node)),
             (own.is_connected() && peer.is_connected(), Fault::BreakConnection(node)),
             (self.waits_for_timer(node), Fault::EarlyTimeOut(node)),
             (may_fail && has_copy && (is_covered || self.faults > 0), Fault::RestoreEarlierEpoch(node)),
             (may_fail && is_covered, Fault::RestorePresentEpoch(node)),
+            (may_fail && !is_primary && has_copy && has_snapshot, Fault::RestoreShutdown(node)),
             (is_primary && self.wish == Wish::None, Fault::ChangePlan),
             (is_primary && self.wish == Wish::None && is_in_sync, Fault::BeginSwitch),
         ];
@@ -301,6 +230,7 @@ impl World {
             Some(Omission::ConnectsTwice) if is_copying_alone => copy.epoch = pair.primary_epoch,
             Some(Omission::LeavesWhenAhead) => copy.is_ahead = false,
             Some(Omission::IgnoresEarlierEpoch) => facts.pair.primary_epoch = MirrorEpoch(0),
+            Some(Omission::ResumesInAnyEpoch) if copy.is_clean => facts.pair.primary_epoch = copy.epoch,
             _ => {}
         }
 
@@ -332,7 +262,8 @@ impl World {
             }
             Action::Close => self.close(node, is_primary.then_some(epoch)),
             Action::Serve => self.copies[node].serve(),
-            Action::Connect => self.connect(node, epoch, is_primary),
+            Action::Connect if is_primary => self.copies[node].connect(epoch),
+            Action::Connect | Action::Resume => self.receive(node, epoch, action == Action::Resume),
             Action::Release => self.copies[node].change(|state| state.is_primary = false),
             Action::Stop => {
                 if self.omits(Omission::ResumesContainers) && self.copies[node].has_disk(DiskState::Complete)
@@ -356,15 +287,15 @@ impl World {
         if !keeps_cache {
             own.flush();
         }
-        own.epoch = mark.unwrap_or(own.epoch);
+        if let Some(epoch) = mark {
+            own.mark(epoch);
+        }
     }
 
-    fn connect(&mut self, node: usize, epoch: MirrorEpoch, is_primary: bool) {
-        let keeps_metadata = self.omits(Omission::KeepsMetadata) && self.copies[node].epoch > MirrorEpoch(0);
+    fn receive(&mut self, node: usize, epoch: MirrorEpoch, resumes: bool) {
+        let always_keeps = self.omits(Omission::KeepsMetadata);
         let own = &mut self.copies[node];
-        if !is_primary {
-            own.prepare_to_receive(Device { is_new: !keeps_metadata, ..Device::NEW });
-        }
+        own.prepare_to_receive(resumes && own.is_clean || always_keeps && own.epoch > MirrorEpoch(0));
         own.connect(epoch);
     }
 
@@ -394,12 +325,22 @@ impl World {
         let (own, peer) = self.both(node);
         let is_stale = own.write(peer);
         self.has_lost_a_write |= is_stale;
+        self.snapshot.iter_mut().for_each(|(_, copy)| copy.miss_write());
     }
 
     fn suffer(&mut self, fault: Fault) {
         self.faults += 1;
         match fault {
             Fault::PowerCut(node) => self.boot(node),
+            Fault::Reboot(node) => {
+                self.copies[node].shut_down();
+                self.boot(node);
+                self.snapshot = Some((node, self.copies[node])).filter(|(_, copy)| copy.is_clean);
+            }
+            Fault::RestoreShutdown(node) => {
+                self.boot(node);
+                self.copies[node] = self.snapshot.take().map_or(self.copies[node], |(_, copy)| copy);
+            }
             Fault::KillDaemon(node) => self.restart_daemon(node),
             Fault::FailDisk(node) => self.copies[node].change(|state| state.disk = DiskState::Failed),
             Fault::BreakConnection(node) => self.copies[node].lose_link(Link::Waiting),

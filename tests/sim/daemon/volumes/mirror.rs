@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use mill_alloc::Exit;
 use mill_model::mirror::{CopyFiles, CopyState, Link, MirrorConnection, MirrorCopy, MirrorEpoch};
 use mill_model::{Bytes, VolumeId};
-use mill_volume::drbd_model::Device;
 use mill_volume::{MirrorOperation, OperationError, OperationResult, Reply, VolumeUse};
 
 use crate::environment::Name;
@@ -58,8 +57,12 @@ impl World {
     /// Does what `mill halt` does after the containers have ended.
     pub(crate) fn stop_mirrors(&mut self) {
         for id in self.marked_copies().keys() {
-            self.here.marked.entry(id.clone()).and_modify(|image| image.replica.flush());
+            let before = self.here.marked.get(id).map(|image| image.replica);
             self.stop_copy(id);
+            if let Some((image, before)) = self.here.marked.get_mut(id).zip(before) {
+                image.replica = before;
+                image.replica.shut_down();
+            }
         }
     }
 
@@ -71,6 +74,7 @@ impl World {
             size,
             epoch: own.map_or_else(MirrorEpoch::default, |replica| replica.epoch),
             is_ahead: own.is_some_and(|replica| replica.is_ahead),
+            is_clean: own.is_some_and(|replica| replica.is_clean),
         };
         CopyState {
             files: Some(files),
@@ -99,7 +103,7 @@ impl World {
             image.replica.flush();
         }
         if let Some(epoch) = epoch.filter(|_| self.image_size(&copy.volume, copy.stamp).is_some()) {
-            self.mark(copy, true).replica.epoch = epoch;
+            self.mark(copy, true).replica.mark(epoch);
         }
     }
 
@@ -179,7 +183,7 @@ impl World {
         if has_grown {
             image.replica.lose_link(Link::Closed);
         }
-        image.replica.prepare_to_receive(Device::NEW);
+        image.replica.prepare_to_receive(connection.resumes && image.replica.is_clean && !has_grown);
         image.capacity = size;
         image.is_empty = is_created && copy.new_in.is_some();
         self.connect_copy(copy, connection)

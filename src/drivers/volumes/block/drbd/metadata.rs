@@ -1,17 +1,19 @@
-//! Writes DRBD's metadata for a new device, and reads one fact from that of an earlier device.
+//! Writes DRBD's metadata for a new device, and reads or reopens that of an earlier device.
 //!
 //! The format is `struct meta_data_on_disk` (drivers/block/drbd/drbd_main.c), in big-endian numbers: a superblock, an activity
 //! log, and a bitmap of the blocks that the peer lacks.
 //!
 //! # Why
-//! A device never starts from earlier metadata. After a crash or a restore, DRBD would take two different copies for equal, or copy
-//! the older over the newer. With new metadata the copy always goes from the device that Mill has made primary.
+//! A device starts from earlier metadata only after a clean shutdown. After a crash or a restore, DRBD would take two different
+//! copies for equal, or copy the older over the newer. With new metadata the copy always goes from the device that Mill has
+//! made primary.
 //!
-//! The one exception is a new volume. Both nodes then start from an identifier that stands for an image of zeros, and the primary's
+//! For a new volume, both nodes start from an identifier that stands for an image of zeros, and the primary's
 //! bitmap has the blocks that its file has allocated. So its first copy is as short as its data.
 
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _, Write as _};
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use mill_model::Bytes;
@@ -30,6 +32,7 @@ const IDENTIFIERS_AT: usize = 8;
 const FIELDS_AT: usize = 56;
 
 const JUST_CREATED: u64 = 4;
+const WAS_PRIMARY: u32 = 1 << 1;
 const ACTIVITY_LOG_IS_CLEAN: u32 = 1 << 7;
 const MAGIC: u32 = 0x8374_026b;
 
@@ -93,6 +96,21 @@ pub(in crate::volumes) fn create(path: &Path, image: &File, content: Content) ->
     Ok(file)
 }
 
+/// Opens the metadata of a secondary that was stopped in order. The kernel accepts it only once its activity log is declared clean,
+/// which `drbdmeta apply-al` does too. A secondary's log is empty.
+pub(in crate::volumes) fn reopen(path: &Path) -> io::Result<File> {
+    let file = File::options().read(true).write(true).open(path)?;
+    let mut flags = [0; 4];
+    file.read_exact_at(&mut flags, FIELDS_AT as u64)?;
+    let flags = u32::from_be_bytes(flags);
+    if flags & WAS_PRIMARY != 0 {
+        return Err(io::Error::other("its metadata is that of a primary"));
+    }
+    let fields = [(flags | ACTIVITY_LOG_IS_CLEAN).to_be_bytes(), MAGIC.to_be_bytes()].concat();
+    file.write_all_at(&fields, FIELDS_AT as u64)?;
+    Ok(file)
+}
+
 /// Makes room for the bitmap of a larger image.
 pub(in crate::volumes) fn enlarge(path: &Path, image: Bytes) -> io::Result<()> {
     fill(&mut File::options().write(true).open(path)?, length_for(image))
@@ -152,8 +170,6 @@ fn allocated_blocks(image: &File) -> io::Result<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::FileExt as _;
-
     use super::*;
 
     #[test]
