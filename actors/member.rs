@@ -12,7 +12,9 @@ use mill_drivers::node_directory::{Identity, NodeDirectory};
 use mill_drivers::node_drivers::NodeDrivers;
 use mill_drivers::seal::DatagramSeal;
 use mill_fsm::Cluster;
-use mill_fsm::level::{APPLICATIONS, CONTAINER_NETWORK, MESH_KEYS, MIRRORS, PRIVILEGES, ROTATED_KEYS};
+use mill_fsm::level::{
+    APPLICATIONS, CONTAINER_NETWORK, MESH_KEYS, MIRROR_CHANGES, MIRRORS, PRIVILEGES, ROTATED_KEYS,
+};
 use mill_model::node::{NodeFacts, NodeOffer};
 use mill_model::{
     ClusterKeyId, Ipv4Net, MeshPublicKey, NodeName, Privileges, Resources, Roles, Timestamp, Timings,
@@ -240,6 +242,7 @@ impl MemberContext {
                     devices: self.outside.drivers.devices.list(),
                     used_networks: self.used_networks(cluster),
                     mirrors: settings.offer.mirrors && cluster.level >= MIRRORS,
+                    large_sectors: settings.offer.large_sectors && cluster.level >= MIRROR_CHANGES,
                 }
             } else {
                 NodeOffer::default()

@@ -55,7 +55,9 @@ echo /run/modprobe >/proc/sys/kernel/modprobe
 
 if [ -b /dev/ubdb ]; then
     export DM_DISABLE_UDEV=1
-    dmsetup create volumes --table "0 $(blockdev --getsz /dev/ubdb) linear /dev/ubdb 0"
+    disk=/dev/ubdb
+    [ ! -e /var/lib/large-sectors ] || disk=$(losetup --find --show --direct-io=on --sector-size 4096 $disk)
+    dmsetup create volumes --table "0 $(blockdev --getsz $disk) linear $disk 0"
     mkdir -p -m 700 /var/lib/mill /var/lib/mill/volumes; mount /dev/mapper/volumes /var/lib/mill/volumes
 fi
 
@@ -301,6 +303,15 @@ impl Guest {
     /// The guest doesn't answer.
     pub fn fail_disk(&self) -> Result<(), Failed> {
         self.map_disk("error")
+    }
+
+    /// Gives the disk of its volumes sectors of 4 KiB, and cuts the power for that.
+    ///
+    /// # Errors
+    /// The guest doesn't answer.
+    pub fn use_large_sectors(&mut self) -> Result<(), Failed> {
+        self.shell("touch /var/lib/large-sectors && sync")?;
+        self.cut_power()
     }
 
     /// Makes each flush of the disk of its volumes take this long, until the next boot.

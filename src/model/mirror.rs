@@ -67,6 +67,8 @@ pub struct CopyFiles {
     pub is_ahead: bool,
     /// True if the node has shut down while the copy was in sync, and the image hasn't changed since.
     pub is_clean: bool,
+    /// True if its file system has smaller blocks than the disk has sectors. Its writes would fail in a mirror.
+    pub has_too_small_blocks: bool,
 }
 
 /// The state of a DRBD device.

@@ -63,6 +63,9 @@ pub struct NodeOffer {
     /// True if its kernel can mirror volumes. False below level 28.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub mirrors: bool,
+    /// True if it can mirror volumes, and their disk has sectors of 4 KiB. False below level 29.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub large_sectors: bool,
 }
 
 impl NodeOffer {

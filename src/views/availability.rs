@@ -77,7 +77,10 @@ pub(crate) fn warnings(view: &View<'_>) -> Vec<Warning> {
 /// A deploy passes through states with too few replicas or too little room. Its end brings no mirror or quorum back.
 fn may_end_with_deploy(cluster: &Cluster, loss: &Loss) -> bool {
     cluster.active_deploy(&loss.workload.project).is_some()
-        && !matches!(loss.obstacle, Obstacle::Mirror(_) | Obstacle::NoDrbd | Obstacle::NoQuorum)
+        && !matches!(
+            loss.obstacle,
+            Obstacle::Mirror(_) | Obstacle::NoDrbd | Obstacle::SectorSize | Obstacle::NoQuorum
+        )
 }
 
 fn judge(cluster: &Cluster, layout: &Layout<'_>, losses: &[Loss]) -> Vec<Verdict> {
@@ -138,6 +141,11 @@ fn describe(cluster: &Cluster, Loss { workload, node, obstacle }: &Loss) -> Fail
             format!(
                 "{INSTALL_DRBD}. Without a mirror, see `standby` for a copy that fails over by command, or `disposable` if the data may be lost"
             ),
+        ),
+        Obstacle::SectorSize => (
+            format!("the data of {service} needs a mirror, but no other node's disk has the same sector size"),
+            "place the service or move its volumes to another node, or add one whose `lsblk --topology` shows the same LOG-SEC"
+                .to_owned(),
         ),
         Obstacle::AnonymousVolume(path) => (
             format!("{service} has an anonymous volume at {path}, which its image may declare with VOLUME"),

@@ -85,7 +85,7 @@ pub fn salvage_hint(cluster: &Cluster, id: &VolumeId) -> Option<String> {
 /// One warning for each mirror that makes no progress. A node that is down has its own.
 pub(crate) fn warnings(view: &View<'_>) -> Vec<Warning> {
     let warning = |mirror: &Mirror| {
-        let id = mirror.volume_ids().next()?;
+        let id = mirror.volume_ids().chain(mirror.planned_ids()).next()?;
         let (id, trouble) = match obstacle(view, mirror, &id) {
             Some(obstacle) => (id, obstacle),
             None => refused_growth(view, mirror)?,
@@ -177,6 +177,9 @@ fn reason_for_none(view: &View<'_>, id: &VolumeId) -> Option<String> {
     }
     if !cluster.can_mirror(volume.node) {
         return Some(format!("{} can't have a mirror: {LACKS_DRBD}", volume.node_name));
+    }
+    if let Some(trouble) = cluster.mirror_of(id).and_then(|mirror| mirror.primary_report.trouble.as_ref()) {
+        return Some(trouble.clone());
     }
     if volume.size.is_none()
         && let Some(TransferState::Failed { reason, .. }) =

@@ -29,14 +29,39 @@ pub(super) fn run(machine: &Machine, guests: Vec<Guest>) -> Result<(), Failed> {
     let node = shop.serves()?;
     has_no_mirror(&shop)?;
     expect(self::replica(&shop)? == replica, "the service runs on while it loses its mirror", &replica)?;
-    shop.guests[node].cut_power_and_boot()?;
-    shop.serves()?;
+    gets_a_mirror_on_large_sectors(&mut shop, node)?;
 
     if machine.long {
-        shop.deploy("high", r#"size="64M""#)?;
         last_resorts::run(&mut shop)?;
     }
     Ok(())
+}
+
+/// Both volumes are small, so they were formatted with blocks of 1 KiB.
+fn gets_a_mirror_on_large_sectors(shop: &mut Shop, node: usize) -> Result<(), Failed> {
+    shop.guests.iter_mut().try_for_each(Guest::use_large_sectors)?;
+    shop.guests.iter_mut().try_for_each(Guest::power_on)?;
+    shop.is_served_by(node)?;
+    until("all nodes are back", RECOVERS_WITHIN, || {
+        shop.deploy("high", r#"size="64M""#).map(PollResult::Yes)
+    })?;
+
+    let name = shop.guests[node].name();
+    for (volume, size) in [(VOLUME, "96M"), ("shop/wal", "48M")] {
+        until("`mill status` names the remedy", RECOVERS_WITHIN, || {
+            let status = shop.mill()?.run(&["status"])?;
+            Ok(PollResult::at(
+                status.out.contains(&format!("mill volume move {volume} {name} --size")),
+                status,
+            ))
+        })?;
+        shop.is_served_by(node)?;
+        shop.mill()?.ok(&["volume", "move", volume, &name, "--size", size])?;
+    }
+
+    let roles = shop.recover()?;
+    shop.guests[roles.primary].cut_power()?;
+    shop.is_served_by(roles.secondary)
 }
 
 fn replica(shop: &Shop) -> Result<String, Failed> {

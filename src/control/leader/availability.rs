@@ -45,6 +45,8 @@ pub enum Obstacle {
     Mirror(VolumeName),
     /// A volume needs a mirror, but its node or all other nodes can't have one.
     NoDrbd,
+    /// A volume needs a mirror, but no other node's disk has the sector size of its own.
+    SectorSize,
     /// The service's only replica has an anonymous volume at this path.
     AnonymousVolume(String),
     /// The service mounts this path of the node.

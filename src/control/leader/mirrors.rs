@@ -27,9 +27,12 @@ pub fn choose_secondary(
     is_candidate: impl Fn(NodeId) -> bool,
 ) -> Result<NodeId, String> {
     let spec = coming_spec(cluster, project);
+    let first = volumes.keys().next().and_then(|name| cluster.volumes.get(&VolumeId::new(project, name)));
+    let has_other_sectors = |node| first.is_some_and(|volume| !cluster.have_equal_sectors(volume.node, node));
     choose_node_with(cluster, down, (project, volumes), &|node| {
         let veto = pass_over(!is_candidate(node.id))
             .or_else(|| (!cluster.can_mirror(node.id)).then(|| LACKS_DRBD.to_owned()))
+            .or_else(|| has_other_sectors(node.id).then(|| "its disk has another sector size".to_owned()))
             .or_else(|| node.unready.map(|it| NodeMismatch::Unready(it).to_string()));
         veto.map_or(Ok(()), Err)?;
 

@@ -24,7 +24,7 @@ use rustix::io::Errno;
 use rustix::mount::UnmountFlags;
 use tracing::{info, warn};
 
-use super::block::OpenDevice;
+use super::block::{OpenDevice, has_large_sectors};
 use super::loopback::{is_mounted, remove_lost_and_found};
 use super::mapped_image::{self, MappedImage};
 use super::mirror::{self, Mark};
@@ -37,6 +37,10 @@ const MOUNT_OPTIONS: &str = "loop,nodev,nosuid,errors=remount-ro";
 
 /// The layout that mke2fs gives to file systems below 512 MB, with the smallest of their journals.
 const DENSE_OPTIONS: [&str; 6] = ["-b", "1024", "-i", "4096", "-J", "size=1"];
+
+/// The largest sector of a disk. A mirrored file system must have blocks of at least its disk's sectors.
+const LARGE_BLOCK_BYTES: u64 = 4096;
+const LARGE_BLOCK_OPTIONS: [&str; 2] = ["-b", "4096"];
 
 /// The image that is mounted at a directory, and lies beside it.
 #[derive(Debug, Clone)]
@@ -72,7 +76,11 @@ impl Image {
             reserve(&fresh, size)?;
             // No blocks are kept for root. Discarding would give the reserved room back.
             let mut options = vec!["-q", "-F", "-m", "0", "-E", "nodiscard"];
-            options.extend(DENSE_OPTIONS.iter().filter(|_| is_dense));
+            if is_dense {
+                options.extend(DENSE_OPTIONS);
+            } else if has_large_sectors(&fresh) {
+                options.extend(LARGE_BLOCK_OPTIONS);
+            }
             run("mkfs.ext4", &options, &[&fresh]).await
         };
         made.await.inspect_err(|_| drop(std::fs::remove_file(&fresh)))?;
@@ -223,6 +231,12 @@ impl Image {
 
     pub(super) fn length(&self) -> Result<Bytes, VolumeError> {
         Ok(Bytes(std::fs::metadata(&self.file).map_err(system("look at", &self.file))?.len()))
+    }
+
+    /// Returns true if its file system can't be mounted through a device with direct I/O.
+    pub(super) fn has_too_small_blocks(&self) -> bool {
+        has_large_sectors(&self.file)
+            && file_system_size(&self.file).is_ok_and(|(size, block)| size.0 > 0 && block < LARGE_BLOCK_BYTES)
     }
 
     pub(super) fn grows(&self) -> bool {

@@ -20,6 +20,7 @@ use thiserror::Error;
 
 use crate::bind_source::BindSource;
 
+pub use block::has_large_sectors;
 pub use copies::SnapshotDirectory;
 pub use device_snapshot::{DeviceSnapshot, DeviceSnapshots};
 #[cfg(any(test, feature = "fakes"))]

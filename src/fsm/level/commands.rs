@@ -97,6 +97,7 @@ impl Command {
 
 fn facts_level(facts: &NodeFacts) -> u32 {
     highest([
+        (MIRROR_CHANGES, facts.offer.large_sectors),
         (MIRRORS, facts.offer.mirrors),
         (CONTAINER_NETWORK, !facts.offer.used_networks.is_empty()),
         (APPLICATIONS, !facts.offer.is_empty()),

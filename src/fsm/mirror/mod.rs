@@ -226,6 +226,12 @@ impl Cluster {
         self.nodes.get(&node).is_some_and(|node| node.facts.offer.mirrors)
     }
 
+    /// Returns true if the disks of two nodes take the same writes. DRBD passes each on as it is.
+    pub fn have_equal_sectors(&self, first: NodeId, second: NodeId) -> bool {
+        let is_large = |node| self.nodes.get(&node).is_some_and(|node| node.facts.offer.large_sectors);
+        is_large(first) == is_large(second)
+    }
+
     /// Returns true if the primary has to disconnect, in order to apply a new plan or a new size.
     pub fn mirror_needs_change(&self, mirror: &Mirror) -> bool {
         // A copy that is being overwritten is of no use. Once it is complete, it covers the time until its successor is.

@@ -342,6 +342,7 @@ fn written() -> String {
         devices: vec!["example.com/card=0".to_owned()],
         used_networks: vec![],
         mirrors: true,
+        large_sectors: true,
     };
     let known = NodeFacts { offer, mesh_keys: vec![MeshPublicKey::new([9; 32])], ..facts(2, "two", 2000) };
     author.writes(3, Command::RegisterNode(known));

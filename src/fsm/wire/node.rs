@@ -37,6 +37,7 @@ impl Wire for NodeFacts {
             devices: self.offer.devices.clone(),
             used_networks: self.offer.used_networks.iter().map(ToString::to_string).collect(),
             mirrors: self.offer.mirrors,
+            large_sectors: self.offer.large_sectors,
             tls_key: self.tls_key.map(|pin| pin.as_bytes().to_vec()).unwrap_or_default(),
         }
     }
@@ -62,6 +63,7 @@ pub(super) fn facts(message: pb::NodeFacts) -> Result<NodeFacts, Malformed> {
             devices: message.devices,
             used_networks: texts(&message.used_networks, "network")?,
             mirrors: message.mirrors,
+            large_sectors: message.large_sectors,
         },
         tls_key: match message.tls_key.as_slice() {
             [] => None,

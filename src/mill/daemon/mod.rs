@@ -35,6 +35,7 @@ use mill_drivers::process::{DetachedProcess, Starter};
 use mill_drivers::random::KernelRandom;
 use mill_drivers::seal::ClusterSeal;
 use mill_drivers::systemd::{NotifyState, ServiceManager};
+use mill_drivers::volumes::{self, check_mirror_support, has_large_sectors};
 use mill_model::Timings;
 use mill_model::node::NodeOffer;
 use tokio::runtime::Handle;
@@ -206,6 +207,7 @@ fn arguments(
     let socket = found.socket;
     let capacity = host::capacity()
         .map_err(|error| failed("failed to detect this machine's capacity").source(&error))?;
+    let mirrors = check_mirror_support().is_ok();
     let settings = node::Settings {
         name: config.name.clone(),
         advertise: config.advertise.unwrap_or_else(host::default_address),
@@ -224,7 +226,8 @@ fn arguments(
         offer: NodeOffer {
             mounts: config.mounts.clone(),
             used_networks: used_networks(config),
-            mirrors: mill_drivers::volumes::check_mirror_support().is_ok(),
+            mirrors,
+            large_sectors: mirrors && has_large_sectors(&config.data_dir.join(volumes::DIRECTORY)),
             ..NodeOffer::default()
         },
         version: crate::VERSION.to_owned(),

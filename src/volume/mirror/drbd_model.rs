@@ -62,6 +62,7 @@ impl Replica {
                 epoch: self.epoch,
                 is_ahead: self.is_ahead,
                 is_clean: self.is_clean,
+                has_too_small_blocks: false,
             }),
             device: self.state(),
             remaining: Bytes(0),

@@ -41,6 +41,8 @@ pub(super) struct Side {
     has_caught_up: bool,
     /// The error of the last action.
     failure: Option<String>,
+    /// The reason for which a volume can't be mirrored on this disk.
+    misfit: Option<String>,
     connection: ConnectionWatch,
     hang: HangWatch,
     comparisons: Schedule,
@@ -82,6 +84,7 @@ impl Side {
             memory: Memory::Nothing,
             has_caught_up: false,
             failure: None,
+            misfit: None,
             connection: ConnectionWatch::default(),
             hang: HangWatch::default(),
             comparisons: Schedule::default(),
@@ -124,7 +127,12 @@ impl Side {
             may_take_over,
             is_overdue: is_overdue || may_take_over && is_abandoned(context, mirror, &links),
         });
+        self.misfit = misfit(context, mirror, seen);
         match action {
+            // A marked volume can be mounted only through its mirror.
+            Action::Close if mirror.volumes.is_empty() && self.misfit.is_some() => {
+                self.rest(context, mirror, states, Action::Wait)
+            }
             // Without a leader, a closed connection would stop the primary's writes for nothing.
             Action::Close if !seen.has_leader => self.catch_up(),
             Action::Connect | Action::Resume if has_leftovers(context, mirror) => {
@@ -197,7 +205,7 @@ impl Side {
                 let ports: Vec<String> = mirror.volumes.values().map(|it| it.port.to_string()).collect();
                 Some(format!("{here} can't connect to {peer} at TCP port {}", ports.join(", ")))
             }
-            _ => self.failure.clone(),
+            _ => self.misfit.clone().or_else(|| self.failure.clone()),
         }
     }
 }
@@ -216,7 +224,8 @@ impl Procedure for Side {
             Step::Inspect { has_leader } => self.inspect(context, mirror, has_leader),
             Step::Decide(seen) => self.act(context, mirror, &seen),
             Step::ReportFailure => {
-                let report = MirrorReport { trouble: self.failure.clone(), copied_percent: None };
+                let trouble = self.misfit.clone().or_else(|| self.failure.clone());
+                let report = MirrorReport { trouble, copied_percent: None };
                 let Some(write) = report_change(context, mirror, report) else { return Ok(Next::Backoff) };
                 self.step = Step::Reporting { then_back_off: true };
                 Next::Run(write)
@@ -286,6 +295,17 @@ fn member_states(mirror: &Mirror, seen: &Observation) -> Vec<CopyState> {
         ..*state
     };
     mirror.volumes.keys().zip(&seen.states).map(renumber).collect()
+}
+
+fn misfit(context: &Context<'_>, mirror: &Mirror, seen: &Observation) -> Option<String> {
+    let is_misfit = |state: &CopyState| state.files.is_some_and(|files| files.has_too_small_blocks);
+    let index = seen.states.iter().position(is_misfit).filter(|_| mirror.pair.primary == context.node)?;
+    let id = &seen.copies.get(index)?.volume;
+    let here = context.name_of(context.node);
+    Some(format!(
+        "the disk of {here} has sectors of 4 KiB, and {id} has smaller blocks. `mill volume move {id} {here} --size SIZE` with a \
+         larger size copies it into a new file system"
+    ))
 }
 
 /// The secondary's copy of a volume is removed only if the primary's is complete.

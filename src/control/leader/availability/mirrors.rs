@@ -68,8 +68,9 @@ impl<'a> Layout<'a> {
         present: Option<NodeId>,
     ) -> Result<(), Unplaceable> {
         let cluster = self.cluster;
-        let mut candidates: Vec<_> =
-            self.nodes.iter_mut().filter(|node| node.id != primary && cluster.can_mirror(node.id)).collect();
+        let fits =
+            |node| node != primary && cluster.can_mirror(node) && cluster.have_equal_sectors(primary, node);
+        let mut candidates: Vec<_> = self.nodes.iter_mut().filter(|node| fits(node.id)).collect();
         candidates
             .sort_unstable_by_key(|node| (Some(node.id) != present, Reverse(node.free.memory), node.id));
 
@@ -97,9 +98,12 @@ impl<'a> Layout<'a> {
         node: NodeId,
     ) -> Option<Obstacle> {
         let cluster = self.cluster;
-        let has_peer = cluster.nodes.keys().any(|other| *other != node && cluster.can_mirror(*other));
-        if !cluster.can_mirror(node) || !has_peer {
+        let peers = || cluster.nodes.keys().filter(|other| **other != node && cluster.can_mirror(**other));
+        if !cluster.can_mirror(node) || peers().next().is_none() {
             return Some(Obstacle::NoDrbd);
+        }
+        if !peers().any(|other| cluster.have_equal_sectors(node, *other)) {
+            return Some(Obstacle::SectorSize);
         }
         if self.planned == Some(project) {
             return None;

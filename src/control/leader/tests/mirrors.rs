@@ -203,6 +203,25 @@ fn image_that_a_full_primary_has_not_enlarged_still_has_to_grow() {
 }
 
 #[test]
+fn both_nodes_of_a_mirror_have_the_same_sector_size() {
+    let mut world = in_sync();
+    let get_large_sectors = |world: &mut World, node| {
+        let mut facts = world.cluster.nodes[&NodeId(node)].facts.clone();
+        facts.offer.large_sectors = true;
+        world.apply(Command::RegisterNode(facts)).unwrap();
+        rest(world);
+    };
+    get_large_sectors(&mut world, 1);
+    assert_eq!(
+        (obstacles(&world), mirror(&world).plan.secondary),
+        (vec![Obstacle::SectorSize; 2], Some(NodeId(2)))
+    );
+
+    get_large_sectors(&mut world, 3);
+    assert_eq!(mirror(&world).plan.secondary, Some(NodeId(3)));
+}
+
+#[test]
 fn replacements_leave_the_room_that_the_secondary_keeps() {
     let web = ServiceSpec {
         depends_on: vec!["a".parse().unwrap()],

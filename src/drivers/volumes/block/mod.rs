@@ -12,6 +12,7 @@ mod mapper;
 use std::fs::File;
 use std::io::{self, Seek as _, SeekFrom};
 use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
 use std::process::{Command, Stdio};
 
 pub(super) use loop_device::LoopDevice;
@@ -28,6 +29,19 @@ pub(super) fn number_of(device: &File) -> io::Result<String> {
 
 pub(super) fn sectors_of(mut device: &File) -> io::Result<u64> {
     Ok(device.seek(SeekFrom::End(0))? / SECTOR_BYTES)
+}
+
+/// Returns true if the disk of a path, or of its nearest existing parent, takes no write of 512 bytes. A loop device with direct I/O
+/// gets that disk's sector size (`loop_configure` in drivers/block/loop.c).
+pub fn has_large_sectors(path: &Path) -> bool {
+    let Some(number) = path.ancestors().find_map(|it| it.metadata().ok()).map(|it| it.dev()) else {
+        return false;
+    };
+    let device = format!("/sys/dev/block/{}:{}", rustix::fs::major(number), rustix::fs::minor(number));
+    // A partition has the queue of its disk.
+    let read = |queue| std::fs::read_to_string(format!("{device}/{queue}/logical_block_size")).ok();
+    let size = ["queue", "../queue"].into_iter().find_map(read);
+    size.and_then(|size| size.trim().parse::<u64>().ok()).is_some_and(|size| size > SECTOR_BYTES)
 }
 
 /// Runs the program with which the kernel loads modules, and returns its output.

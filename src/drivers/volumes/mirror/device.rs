@@ -96,6 +96,9 @@ impl MirrorDevice {
 
     /// Makes the device primary, with the whole image. A mounted volume moves onto it.
     pub(in crate::volumes) fn serve(&self, copy: &MirrorCopy) -> io::Result<()> {
+        if Image::at(&self.point).has_too_small_blocks() {
+            return Err(io::Error::other("its file system has smaller blocks than the disk has sectors"));
+        }
         let drbd = Drbd::load()?;
         if drbd.resource(&self.name)?.is_some_and(|it| it.size < self.usable_size().unwrap_or_default()) {
             self.bypass()?;
@@ -292,6 +295,7 @@ impl MirrorDevice {
                 None => metadata::is_ahead(&self.metadata_path())?,
             },
             is_clean: has_data && mark.and_then(|mark| mark.clean_at) == Some(self.modified_at()?),
+            has_too_small_blocks: has_data && Image::at(&self.point).has_too_small_blocks(),
         })
     }
 

@@ -75,6 +75,7 @@ impl World {
             epoch: own.map_or_else(MirrorEpoch::default, |replica| replica.epoch),
             is_ahead: own.is_some_and(|replica| replica.is_ahead),
             is_clean: own.is_some_and(|replica| replica.is_clean),
+            has_too_small_blocks: false,
         };
         CopyState {
             files: Some(files),
