@@ -10,7 +10,7 @@ use mill_fsm::presence::Presence;
 use mill_fsm::volume::Volume;
 use mill_model::mirror::MirrorKey;
 use mill_model::names::VolumeName;
-use mill_model::{NodeId, ProjectName, VolumeId};
+use mill_model::{NodeId, ProjectName, ServiceSpec, VolumeId};
 
 use super::choose_secondary;
 use crate::leader::placement::drains_volumes;
@@ -39,6 +39,7 @@ impl<'a> Planner<'a> {
             || cluster.active_transfers().any(|it| it.project == *self.project && it.makes_copies());
         let needed = (!is_changing).then(|| cluster.volumes_to_mirror(self.project));
 
+        self.release_troubled();
         let mut joining = self.joining_volumes(needed.as_ref());
         if let Some(needed) = &needed {
             for mirror in self.mirrors() {
@@ -69,6 +70,21 @@ impl<'a> Planner<'a> {
         let Self { facts, project, primary, .. } = *self;
         let all = facts.cluster.volumes.iter();
         all.filter(move |(id, it)| id.project == *project && it.node == primary && !it.is_deleted)
+    }
+
+    /// A mirror that doesn't work may keep its services from starting. A deploy that drops the requirement must not wait for them.
+    fn release_troubled(&mut self) {
+        let Some(deploy) = self.facts.cluster.active_deploy(self.project) else { return };
+        let services = &deploy.target.services;
+        if services.is_empty() || services.iter().any(ServiceSpec::requires_high_availability) {
+            return;
+        }
+        for mirror in self.mirrors() {
+            if mirror.primary_report.trouble.is_some() && !mirror.plan.volumes.is_empty() {
+                let plan = MirrorPlan { volumes: BTreeSet::new(), secondary: mirror.plan.secondary };
+                self.decision.commands.push(MirrorCommand::Plan(mirror.id, plan).into());
+            }
+        }
     }
 
     /// Returns the volumes that are ready for their first mirror. Those that are created together get it together.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use mill_fsm::mirror::{Mirror, MirrorCommand, MirrorRequest, MirrorStep};
+use mill_fsm::mirror::{Mirror, MirrorCommand, MirrorReport, MirrorRequest, MirrorStep};
 use mill_fsm::presence::{Presence, PresenceReport};
 use mill_fsm::transfer::{LeftoverKind, TransferKind, TransferState, TransferStep};
 use mill_fsm::{DataCommand, DataRefusal, Rejected};
@@ -271,6 +271,19 @@ fn mirror_outlives_its_project_but_not_the_requirement() {
     step(&mut world, 1, MirrorStep::ContinueAlone);
     assert!(world.cluster.mirrors.is_empty());
     assert_eq!(leftovers(&world), [(2, LeftoverKind::Copy); 2]);
+}
+
+#[test]
+fn deploy_that_drops_the_requirement_does_not_wait_for_a_broken_mirror() {
+    for (trouble, planned) in [(None, 2), (Some("it is broken".to_owned()), 0)] {
+        let mut world = in_sync();
+        let report = MirrorReport { trouble, copied_percent: None };
+        world.apply(MirrorCommand::Report { id: mirror(&world).id, node: NodeId(1), report }.into()).unwrap();
+        let changed = reserving(database(Availability::Normal), 100);
+        world.begin(&project("shop", vec![changed], vec![]), DeployKind::Deploy);
+        while world.decide() {}
+        assert_eq!(mirror(&world).plan.volumes.len(), planned);
+    }
 }
 
 #[test]
