@@ -32,8 +32,8 @@ pub(super) async fn execute(volumes: &dyn Volumes, operation: MirrorOperation) -
         MirrorOperation::Receive(copies, connection) => {
             run_all(copies.iter().map(|it| volumes.receive_copy(it, *connection)).collect()).await
         }
-        MirrorOperation::Compare(ids) => {
-            run_all(ids.iter().map(|id| volumes.compare_copy(id)).collect()).await
+        MirrorOperation::Compare(id, slice) => {
+            return volumes.compare_copy(id, slice.clone()).await.map(|()| Reply::Done).map_err(failed);
         }
         MirrorOperation::Reserve(copy) => volumes.reserve_copy(copy).await,
         MirrorOperation::Resize(copy) => volumes.resize_copy(copy).await,

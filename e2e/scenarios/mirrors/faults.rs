@@ -29,7 +29,7 @@ const SEQUENCES: [(&str, Sequence); 11] = [
 
 pub(super) fn run(machine: &Machine, guests: Vec<Guest>) -> Result<(), Failed> {
     let mut shop = Shop::new(Database::Program, guests);
-    shop.deploy("high", r#"size="32M""#)?;
+    shop.deploy("high", r#"size="72M""#)?;
     if machine.long {
         random_faults::run(&mut shop)?;
     }
@@ -151,14 +151,14 @@ fn both_are_restored(shop: &mut Shop, roles: Roles) -> Result<(), Failed> {
     shop.is_served_by(roles.secondary)
 }
 
-/// Damages a part of the image that has no data yet, and turns the clock to the weekly comparison.
+/// Damages a part of the image that has no data yet, and turns the clock to the weekly comparison. It is in the second slice.
 fn secondary_is_damaged(shop: &mut Shop, roles: Roles) -> Result<(), Failed> {
     let (primary, secondary) = (&shop.guests[roles.primary], &shop.guests[roles.secondary]);
     let image = "/var/lib/mill/volumes/shop/data.img";
     secondary
-        .shell(&format!("dd if=/dev/urandom of={image} bs=1M seek=30 count=1 oflag=direct conv=notrunc"))?;
+        .shell(&format!("dd if=/dev/urandom of={image} bs=1M seek=70 count=1 oflag=direct conv=notrunc"))?;
     secondary.shell("date --set '7 days'")?;
-    let checksum = format!("dd if={image} bs=1M skip=30 count=1 iflag=direct status=none | sha256sum");
+    let checksum = format!("dd if={image} bs=1M skip=70 count=1 iflag=direct status=none | sha256sum");
     let original = primary.shell(&checksum)?;
     until("the secondary has the primary's blocks again", RECOVERS_WITHIN, || {
         let found = secondary.shell(&checksum)?;

@@ -1,5 +1,6 @@
 //! Runs this node's side of its mirrors (see `mill_fsm::mirror`).
 
+mod comparison;
 mod connection;
 mod decision;
 #[cfg(any(test, feature = "fakes"))]
@@ -14,6 +15,7 @@ mod sizing;
 mod stray;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use mill_fsm::mirror::Mirror;
 use mill_model::mirror::{MirrorConnection, MirrorCopy, MirrorEpoch, MirrorId};
@@ -31,6 +33,8 @@ pub enum MirrorTask {
     Size(ProjectName),
     /// Plays this node's part in enlarging a volume whose mirror is in sync.
     Grow(VolumeId),
+    /// Compares the copies of this node's secondaries with their primaries.
+    Compare,
     /// Makes a plain volume of one that has lost its mirror.
     Dissolve(VolumeId),
     /// Stops the device of a copy that is no longer the volume or its mirror.
@@ -50,8 +54,8 @@ pub enum MirrorOperation {
     Connect(Vec<MirrorCopy>, MirrorConnection),
     /// Prepares the secondary's copies to be overwritten, and connects them, once in each epoch.
     Receive(Vec<MirrorCopy>, MirrorConnection),
-    /// Begins to compare the secondary's copies with the primary's. If they differ, the primary then sees a failed peer.
-    Compare(Vec<VolumeId>),
+    /// Compares a part of the secondary's copy with the primary's. If they differ, the primary then sees a failed peer.
+    Compare(VolumeId, Range<Bytes>),
     /// Gives the primary's image the copy's size. Its device keeps its own.
     Reserve(MirrorCopy),
     /// The same for the secondary, which then enlarges the devices on both nodes.
@@ -108,6 +112,7 @@ impl MirrorStateMachine {
         due.extend(own.map(|mirror| MirrorTask::Side(mirror.id)));
         due.extend(sizing::due_projects(context).map(MirrorTask::Size));
         due.extend(growth::due_volumes(context).map(MirrorTask::Grow));
+        due.extend(comparison::secondaries(context).next().map(|_| MirrorTask::Compare));
         due.extend(marked.iter().filter_map(|(id, stamp)| stray::due_task(context, id, *stamp)));
         self.runner.advance(context, &due, procedure, &mut effects);
         effects
@@ -131,6 +136,7 @@ impl MirrorTask {
             },
             Self::Size(project) => format!("sizes of {project}"),
             Self::Grow(id) => format!("growth of {id}"),
+            Self::Compare => "weekly comparison".to_owned(),
             Self::Dissolve(id) | Self::Abandon(id) => format!("former mirror of {id}"),
         }
     }
@@ -145,11 +151,11 @@ impl MirrorOperation {
             | Self::Serve(copies)
             | Self::Connect(copies, _)
             | Self::Receive(copies, _) => copies.iter().map(|copy| copy.volume.to_string()).collect(),
-            Self::Compare(ids) | Self::Release(ids) | Self::Stop(ids) | Self::Measure(ids) => {
+            Self::Release(ids) | Self::Stop(ids) | Self::Measure(ids) => {
                 ids.iter().map(ToString::to_string).collect()
             }
             Self::Reserve(copy) | Self::Resize(copy) => vec![copy.volume.to_string()],
-            Self::Dissolve(id) | Self::Expand(id) => vec![id.to_string()],
+            Self::Compare(id, _) | Self::Dissolve(id) | Self::Expand(id) => vec![id.to_string()],
         };
         names.join(", ")
     }
@@ -160,7 +166,7 @@ impl MirrorOperation {
             Self::Close(..) => "disconnecting",
             Self::Serve(_) => "continuing alone",
             Self::Connect(..) | Self::Receive(..) => "connecting",
-            Self::Compare(_) => "comparing the copies",
+            Self::Compare(..) => "comparing the copies",
             Self::Reserve(_) => "reserving space",
             Self::Resize(_) => "enlarging the devices",
             Self::Expand(_) => "enlarging the file system",
@@ -177,6 +183,7 @@ fn procedure(task: &MirrorTask) -> Box<dyn Procedure> {
         MirrorTask::Side(id) => Box::new(side::Side::new(id)),
         MirrorTask::Size(project) => Box::new(sizing::Sizing::new(project)),
         MirrorTask::Grow(id) => Box::new(growth::Enlargement::new(id)),
+        MirrorTask::Compare => Box::new(comparison::Comparison::default()),
         MirrorTask::Dissolve(id) => Box::new(stray::Cleanup::new(MirrorOperation::Dissolve(id))),
         MirrorTask::Abandon(id) => Box::new(stray::Cleanup::new(MirrorOperation::Stop(vec![id]))),
     }

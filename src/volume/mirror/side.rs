@@ -16,7 +16,6 @@ use super::MirrorOperation;
 use super::connection::ConnectionWatch;
 use super::decision::{Action, Facts, Memory, Obstacle, decide};
 use super::hang::{HUNG_AFTER, HangWatch};
-use super::schedule::Schedule;
 use crate::context::Context;
 use crate::operation::{ErrorKind, Operation, OperationError, Reply};
 use crate::runner::{Next, Procedure, Recovery};
@@ -45,7 +44,6 @@ pub(super) struct Side {
     misfit: Option<String>,
     connection: ConnectionWatch,
     hang: HangWatch,
-    comparisons: Schedule,
 }
 
 enum Step {
@@ -87,7 +85,6 @@ impl Side {
             misfit: None,
             connection: ConnectionWatch::default(),
             hang: HangWatch::default(),
-            comparisons: Schedule::default(),
         }
     }
 
@@ -148,12 +145,6 @@ impl Side {
             Action::Wait if may_shrink(context, mirror, states) => {
                 self.step = Step::Acting(action, mirror.pair.epoch);
                 Next::Run(Operation::write(MirrorCommand::Shrink { id: mirror.id, epoch: mirror.pair.epoch }))
-            }
-            Action::Wait
-                if may_compare(context, mirror, states) && self.comparisons.take_due(context.now) =>
-            {
-                self.step = Step::Acting(action, mirror.pair.epoch);
-                Next::Run(Operation::Mirror(MirrorOperation::Compare(mirror.volume_ids().collect())))
             }
             _ => match operation_for(context, mirror, seen, action) {
                 Some(operation) => {
@@ -317,13 +308,6 @@ fn may_shrink(context: &Context<'_>, mirror: &Mirror, states: &[CopyState]) -> b
         && mirror.is_to_shrink()
         && context.cluster.switch_of(mirror).is_none()
         && states.iter().all(is_complete)
-}
-
-/// Only the secondary begins a comparison. DRBD first waits for the node's own writes, and on a primary that has just lost its peer,
-/// those end only after a command that this one would hold up (`drbd_adm_start_ov`).
-fn may_compare(context: &Context<'_>, mirror: &Mirror, states: &[CopyState]) -> bool {
-    let is_connected = |it: &CopyState| it.device.is_some_and(|it| matches!(it.link, Link::Connected { .. }));
-    mirror.is_in_sync() && mirror.pair.primary != context.node && states.iter().all(is_connected)
 }
 
 /// Returns `None` for an action that only waits.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 
 use async_trait::async_trait;
@@ -53,7 +54,7 @@ impl MirroredCopies for FakeVolumes {
         Err(unsupported())
     }
 
-    async fn compare_copy(&self, _: &VolumeId) -> Result<(), VolumeError> {
+    async fn compare_copy(&self, _: &VolumeId, _: Range<Bytes>) -> Result<(), VolumeError> {
         Err(unsupported())
     }
 

@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io;
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -189,9 +190,16 @@ impl MirrorDevice {
         drbd.connect(&resource, own, peer, &secret(copy, connection))
     }
 
-    pub(in crate::volumes) fn compare(&self) -> io::Result<()> {
+    pub(in crate::volumes) fn begin_comparison(&self, slice: Range<Bytes>) -> io::Result<()> {
         let (drbd, resource) = self.find()?.ok_or(io::ErrorKind::NotFound)?;
-        drbd.verify(resource.minor.ok_or(io::ErrorKind::NotFound)?)
+        let minor = resource.minor.filter(|_| !resource.state.is_primary).ok_or(io::ErrorKind::NotFound)?;
+        drbd.verify(minor, slice)
+    }
+
+    /// Fails if the connection is lost, which also ends a comparison.
+    pub(in crate::volumes) fn is_comparing(&self) -> io::Result<bool> {
+        let resource = self.resource()?.filter(|it| matches!(it.state.link, Link::Connected { .. }));
+        Ok(resource.ok_or(io::ErrorKind::NotConnected)?.is_verifying)
     }
 
     /// Gives the loop devices below a running device the image's present length.

@@ -10,6 +10,7 @@ mod users;
 
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 
 use async_trait::async_trait;
@@ -57,8 +58,8 @@ pub trait MirroredCopies {
     /// The same for a secondary copy, which it creates if necessary.
     async fn receive_copy(&self, copy: &MirrorCopy, connection: MirrorConnection) -> Result<(), VolumeError>;
 
-    /// Begins to compare a connected secondary copy with its peer.
-    async fn compare_copy(&self, volume: &VolumeId) -> Result<(), VolumeError>;
+    /// Compares a part of a connected secondary copy with its peer. The part may end after the copy.
+    async fn compare_copy(&self, volume: &VolumeId, slice: Range<Bytes>) -> Result<(), VolumeError>;
 
     /// Gives a running copy's image its size. The device keeps its own.
     async fn reserve_copy(&self, copy: &MirrorCopy) -> Result<(), VolumeError>;

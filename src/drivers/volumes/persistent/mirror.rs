@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -30,6 +31,9 @@ const RELEASE_WITHIN: Duration = Duration::from_secs(10);
 
 /// Time for ending a connection or a device. Both write to the disk, and their caller has to report one that hangs.
 const DISK_ANSWERS_WITHIN: Duration = Duration::from_secs(30);
+
+/// Time between two looks at a running comparison. DRBD itself works in such steps.
+const COMPARISON_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Reads the marks below the directory of all volumes.
 pub(super) fn read_marks(directory: &Path) -> BTreeMap<VolumeId, Option<Timestamp>> {
@@ -193,8 +197,13 @@ impl MirroredCopies for LocalVolumes {
         self.change_mirror(&copy.volume, |volume| receive(volume, copy.clone(), connection)).await
     }
 
-    async fn compare_copy(&self, id: &VolumeId) -> Result<(), VolumeError> {
-        self.volume(id).on_mirror("compare", |device, _| device.compare()).await
+    async fn compare_copy(&self, id: &VolumeId, slice: Range<Bytes>) -> Result<(), VolumeError> {
+        let volume = self.volume(id);
+        volume.on_mirror("compare", |device, _| device.begin_comparison(slice)).await?;
+        while volume.on_mirror("compare", |device, _| device.is_comparing()).await? {
+            tokio::time::sleep(COMPARISON_INTERVAL).await;
+        }
+        Ok(())
     }
 
     async fn reserve_copy(&self, copy: &MirrorCopy) -> Result<(), VolumeError> {

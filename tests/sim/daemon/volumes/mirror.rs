@@ -31,7 +31,7 @@ impl World {
             MirrorOperation::Receive(copies, connection) => {
                 copies.iter().try_for_each(|copy| self.receive_copy(copy, *connection))?;
             }
-            MirrorOperation::Compare(_) => {}
+            MirrorOperation::Compare(..) => {}
             MirrorOperation::Reserve(copy) => _ = self.enlarge_image(copy)?,
             MirrorOperation::Resize(copy) => self.resize_devices(copy)?,
             MirrorOperation::Expand(id) => self.expand_file_system(id),

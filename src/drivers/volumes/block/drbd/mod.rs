@@ -11,14 +11,16 @@ mod version;
 use std::ffi::CString;
 use std::io;
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use mill_model::Bytes;
 use rustix::io::Errno;
 use rustix::net::netlink::GENERIC;
 
 pub(in crate::volumes) use status::Resource;
 
-use super::modprobe;
+use super::{SECTOR_BYTES, modprobe};
 use crate::netlink::{ACKNOWLEDGED, DUMP, Request, attribute, generic};
 
 /// The names of Mill's resources begin with it.
@@ -81,11 +83,13 @@ const ACTIVITY_LOG: u16 = 23;
 /// `DRBD_MD_INDEX_FLEX_EXT`: the metadata has a device of its own, so the image stays plain ext4.
 const EXTERNAL: i32 = -2;
 
-const DISK_SETTINGS: [(u16, u32); 5] = [
+const DISK_SETTINGS: [(u16, u32); 6] = [
     // on-io-error detach
     (6, 2),
     // fencing resource-and-stonith: a primary that loses a complete peer freezes its I/O.
     (7, 2),
+    // resync-rate, in KiB/s: the rate at which a copy begins. From the default, it would gain only 10 MiB/s in each second.
+    (8, 100 << 10),
     // c-fill-target, in sectors: 2 MiB of a copy are on their way.
     (13, 4096),
     // c-max-rate, in KiB/s
@@ -239,10 +243,13 @@ impl Drbd {
         sent
     }
 
-    /// Begins to compare all blocks with the peer's. Both sides then count those that differ as out of sync.
-    pub(in crate::volumes) fn verify(self, minor: u32) -> io::Result<()> {
-        let whole = |options: Request| options.with(FIRST_SECTOR, &0_u64.to_ne_bytes());
-        send("verify", self.request(START_VERIFY, minor).nest(VERIFY_OPTIONS, whole))
+    /// Begins to compare some blocks with the peer's. Both sides then count those that differ as out of sync.
+    pub(in crate::volumes) fn verify(self, minor: u32, slice: Range<Bytes>) -> io::Result<()> {
+        let sector = |position: Bytes| (position.0 / SECTOR_BYTES).to_ne_bytes();
+        let bounds = |options: Request| {
+            options.with(FIRST_SECTOR, &sector(slice.start)).with(STOP_SECTOR, &sector(slice.end))
+        };
+        send("verify", self.request(START_VERIFY, minor).nest(VERIFY_OPTIONS, bounds))
     }
 
     /// Lets a running comparison end at its next block. The kernel takes the new end, and refuses to begin another.
