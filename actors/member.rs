@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, select_all};
+use mill_control::prefetch::{REPAIRS_WAIT_MAX, is_failing_over};
 use mill_drivers::node_directory::{Identity, NodeDirectory};
 use mill_drivers::node_drivers::NodeDrivers;
 use mill_drivers::seal::DatagramSeal;
@@ -162,6 +163,13 @@ impl MemberContext {
             }
             changed.await;
         }
+    }
+
+    /// Lets the services of a failover start before a repair competes for the disks and the network.
+    pub(crate) async fn yield_to_failovers(&self) {
+        let is_busy =
+            || is_failing_over(&self.cluster(), &self.published.down_nodes(&self.timings), self.now());
+        let _ = tokio::time::timeout(REPAIRS_WAIT_MAX, self.until_some(|| (!is_busy()).then_some(()))).await;
     }
 
     /// Waits until the time that `due` returns has come. It is called as in [`Self::until_some`].

@@ -133,6 +133,7 @@ impl CopyJob {
                 lost.push(id);
                 continue;
             }
+            self.node.yield_to_failovers().await;
             match self.copies.copy_to(id, &self.copies.store).await {
                 Ok(()) => info!(image = %id, "copied an image"),
                 Err(error) => warn!(image = %id, %error, "an image can't be copied; retrying"),

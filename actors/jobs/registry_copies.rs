@@ -132,6 +132,7 @@ impl RegistryCopyJob {
         if self.due(image, duty).is_none_or(|due| due > Instant::now()) {
             return false;
         }
+        self.node.yield_to_failovers().await;
         let reserve = self.copies.disk().map_or(0, |disk| disk_reserve(&disk));
         let Err(error) = self.node.outside.drivers.images.copy(image, &self.copies, reserve).await else {
             info!(%image, "copied an image");

@@ -14,15 +14,19 @@
 //! under way.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use mill_fsm::Cluster;
-use mill_model::{DeployId, ImageRef, NodeId};
+use mill_model::{DeployId, ImageRef, NodeId, Phase, Timestamp};
 use mill_scheduler::ReplicaFailure;
 use serde::{Deserialize, Serialize};
 
 /// Images that a node shall get before allocs need them, each with the latest deploy that wants it: for a new deploy
 /// it is looked anew whether it is there, and failures are counted from the first.
 pub type PrefetchPlan = BTreeMap<ImageRef, DeployId>;
+
+/// Longest time for which copies of images wait for a failover. Most databases have started by then.
+pub const REPAIRS_WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Lists the images of the services that would fail over to a node, because it has a mirror or a standby copy of their volumes.
 pub fn failover_images(cluster: &Cluster, node: NodeId) -> BTreeSet<ImageRef> {
@@ -40,6 +44,25 @@ pub fn failover_images(cluster: &Cluster, node: NodeId) -> BTreeSet<ImageRef> {
         }
     }
     images
+}
+
+/// Returns true while a mirror takes over from a node that is down, until its services are healthy.
+pub fn is_failing_over(cluster: &Cluster, down: &BTreeSet<NodeId>, now: Timestamp) -> bool {
+    cluster.mirrors.values().any(|mirror| {
+        let Some(secondary) = mirror.pair.secondary else { return false };
+        let will_take_over = mirror.is_in_sync()
+            && down.contains(&mirror.pair.primary)
+            && !down.contains(&secondary)
+            && cluster.unmirrored_neighbour(mirror).is_none();
+        let has_taken_over =
+            down.contains(&secondary) && now < mirror.unprotected_since.after(REPAIRS_WAIT_MAX);
+        mirror.volume_ids().any(|id| {
+            let mut phases = cluster.volume_users(&id).map(|(user, _)| user.status.phase).peekable();
+            // The replacements are placed a moment after the takeover.
+            will_take_over && phases.peek().is_some()
+                || has_taken_over && phases.all(|phase| phase != Phase::Healthy)
+        })
+    })
 }
 
 /// Report of a node on all images that it was ordered to fetch.

@@ -17,6 +17,7 @@ use super::super::availability::{Layout, Obstacle, requirements};
 use super::super::transfers::{group_of, new_transfer};
 use super::volumes::{deploy, mounting, three_nodes};
 use super::*;
+use crate::prefetch::is_failing_over;
 
 fn ids() -> [VolumeId; 2] {
     ["shop/data", "shop/wal"].map(|id| id.parse().unwrap())
@@ -121,6 +122,21 @@ fn promotion_moves_the_service_and_refuses_the_old_primary() {
     assert_eq!(world.spread("shop/a"), [(2, 1)].into());
     assert_eq!(world.apply(late).map(drop), Err(DataRefusal::Overtaken.into()));
     assert_eq!((roles(&world), leftovers(&world)), ((2, Some(1)), vec![]));
+}
+
+#[test]
+fn repairs_wait_from_the_loss_of_a_primary_until_its_service_is_healthy() {
+    let is_busy = |world: &World| is_failing_over(&world.cluster, &world.down, world.cluster.time);
+    let mut world = in_sync();
+    assert!(!is_busy(&world));
+    world.down.insert(NodeId(1));
+    assert!(is_busy(&world));
+
+    world.apply(request(&world, 2, MirrorStep::Promote)).unwrap();
+    while world.decide() {}
+    assert!(is_busy(&world));
+    rest(&mut world);
+    assert!(!is_busy(&world));
 }
 
 #[test]
