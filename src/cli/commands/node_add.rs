@@ -56,6 +56,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &AddArgs
     let known = api.nodes().await?;
     setup::require_cluster(&candidates, &known)?;
     setup::offer_rules(ui, &mut candidates, &args.setup, true)?;
+    setup::offer_drbd(ui, &mut candidates, &args.setup, known.len())?;
     interruptible(Box::pin(async {
         setup::prepare(ui, &candidates, &args.setup).await?;
         join(ui, api, args, &mut candidates, &known).await

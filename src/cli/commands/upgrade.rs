@@ -12,6 +12,7 @@ use crate::connection::ConnectionArgs;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::invocation::Invocation;
+use crate::machines::drbd_package::DrbdPackage;
 use crate::machines::facts::Facts;
 use crate::machines::install::{PackageArgs, Packages};
 use crate::machines::machine::Machine;
@@ -107,7 +108,7 @@ async fn upgrade(
 ) -> Result<NodeUpgrade, CliError> {
     let Target { node, machine } = target;
     ui.say(&format!("{}: installing", node.name))?;
-    let installed = packages.install(machine).await?;
+    let installed = packages.install(machine, DrbdPackage::None).await?;
     let version = machine.versions().await?.client;
     let is_outdated = |status: &Status| {
         let now = status.nodes.iter().find(|other| other.id == node.id)?;

@@ -28,6 +28,10 @@ impl Facts {
         Glibc::parse(self.value("libc").strip_prefix("glibc ")?)
     }
 
+    pub(super) fn needs_drbd_package(&self) -> bool {
+        self.value("drbd") == "package"
+    }
+
     pub(crate) fn has_package(&self) -> bool {
         !self.value("package").is_empty()
     }

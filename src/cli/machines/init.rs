@@ -46,6 +46,8 @@ pub(crate) async fn run(ui: &mut Ui<'_>, cluster: &NewCluster<'_>) -> Result<Api
         setup::require_cluster(&candidates, &status.nodes)?;
     }
     setup::offer_rules(ui, &mut candidates, cluster.setup, cluster.request.mesh != Some(MeshKind::None))?;
+    let members = candidates.first().and_then(|first| first.status.as_ref()).map_or(0, |it| it.nodes.len());
+    setup::offer_drbd(ui, &mut candidates, cluster.setup, members)?;
     interruptible(Box::pin(form(ui, cluster, &mut candidates))).await
 }
 

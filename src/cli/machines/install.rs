@@ -8,6 +8,7 @@ use clap::Args;
 use mill_local::package::{self, OwnPackage, Package, PackageError, Source};
 use mill_local::ssh::{Destination, Input};
 
+use super::drbd_package::DrbdPackage;
 use super::facts::{Facts, Platform};
 use super::machine::Machine;
 use crate::error::CliError;
@@ -104,11 +105,11 @@ impl Packages {
     }
 
     /// Returns false if the machine had the package already.
-    pub(crate) async fn install(&self, machine: &Machine) -> Result<bool, CliError> {
+    pub(crate) async fn install(&self, machine: &Machine, drbd: DrbdPackage) -> Result<bool, CliError> {
         let platform = platform_of(machine)?;
         let missing = || CliError::new(Exit::Failed, format!("there is no package for {}", machine.name()));
         let package = self.0.get(&platform).ok_or_else(missing)?;
-        let args = [platform.format, &package.sha256];
+        let args = [platform.format, &package.sha256, drbd.argument()];
         let output = machine.run("install Mill", SCRIPT, &args, Input::File(&package.path)).await?;
         Ok(output.trim() == "installed")
     }

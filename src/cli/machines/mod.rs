@@ -5,6 +5,7 @@
 //! - **They keep no record of their progress.** Each step first looks at the machine or the cluster, so a command can be
 //!   repeated after any interruption.
 
+pub(crate) mod drbd_package;
 pub(crate) mod facts;
 mod firewall;
 pub(crate) mod init;

@@ -13,6 +13,7 @@ use mill_api::tokens::CreatedToken;
 use mill_local::ssh::{Destination, Input};
 use mill_model::NodeName;
 
+use super::drbd_package::DrbdPackage;
 use super::facts::Facts;
 use super::firewall::Rule;
 use super::install::{PackageArgs, Packages, platform_of};
@@ -33,7 +34,7 @@ pub(crate) struct SetupArgs {
     #[command(flatten)]
     package: PackageArgs,
 
-    /// Add Mill's rules to the machines' ufw or firewalld without asking
+    /// Add Mill's rules to the machines' ufw or firewalld, and on Ubuntu the packages for mirrors, without asking
     #[arg(short, long)]
     yes: bool,
 
@@ -50,6 +51,7 @@ pub(crate) struct Candidate {
     needs_package: bool,
     /// The firewall rules that it is to get.
     rules: Vec<Rule>,
+    drbd: DrbdPackage,
 }
 
 /// The name and the address that the command line gives to a single machine.
@@ -90,7 +92,7 @@ pub(crate) async fn check(
             let message = format!("{} and {host} are the same machine", twin.machine.name());
             return Err(CliError::usage(message).hint("name each machine once"));
         }
-        candidates.push(Candidate { machine, status, needs_package, rules: vec![] });
+        candidates.push(Candidate { machine, status, needs_package, rules: vec![], drbd: DrbdPackage::None });
     }
     Ok(candidates)
 }
@@ -153,6 +155,24 @@ pub(crate) fn offer_rules(
     Ok(())
 }
 
+/// Asks once whether the machines may get the kernel module for mirrors. They join `members` nodes.
+pub(crate) fn offer_drbd(
+    ui: &mut Ui<'_>,
+    candidates: &mut [Candidate],
+    args: &SetupArgs,
+    members: usize,
+) -> Result<(), CliError> {
+    let nodes = members + candidates.iter().filter(|candidate| candidate.status.is_none()).count();
+    let mut lacking: Vec<&mut Candidate> = candidates
+        .iter_mut()
+        .filter(|it| it.needs_package && it.machine.facts.needs_drbd_package())
+        .collect();
+    let names = join_names(lacking.iter().map(|candidate| candidate.machine.name()), ", ");
+    let choice = DrbdPackage::choose(ui, &names, nodes, args.yes)?;
+    lacking.iter_mut().for_each(|candidate| candidate.drbd = choice);
+    Ok(())
+}
+
 /// Installs Mill and the firewall rules where they are missing.
 pub(crate) async fn prepare(
     ui: &mut Ui<'_>,
@@ -180,7 +200,7 @@ impl Candidate {
     async fn prepare(&self, packages: &Packages) -> Result<Vec<String>, CliError> {
         let (machine, mut lines) = (&self.machine, vec![]);
         if self.needs_package {
-            packages.install(machine).await?;
+            packages.install(machine, self.drbd).await?;
             lines.push(format!("installed Mill {}", machine.versions().await?.client));
         }
         if let Some(firewall) = machine.facts.firewall().filter(|_| !self.rules.is_empty()) {

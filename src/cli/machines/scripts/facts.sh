@@ -14,6 +14,7 @@ echo "boot=$(cat /proc/sys/kernel/random/boot_id)"
 
 if has apt-get; then
     echo "format=deb"
+    ! grep -qs '^ID.*ubuntu' /etc/os-release || modprobe --dry-run --quiet drbd || echo "drbd=package"
     case $(dpkg-query --show --showformat '${db:Status-Status}' mill 2>/dev/null) in
     installed) echo "package=yes" ;;
     '' | not-installed | config-files) ;;

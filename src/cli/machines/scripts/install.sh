@@ -1,4 +1,5 @@
 # Installs the package on stdin, unless the machine has it. $1 is deb or rpm, and $2 its SHA-256.
+# $3 says how much of DRBD to install: none, modules or metapackage.
 # Prints `installed` or `unchanged`.
 set -eu
 
@@ -46,7 +47,7 @@ install_deb() {
     dpkg --configure --pending --force-confold || true
     # A new machine has no package lists. If one source fails, the others may have the dependencies.
     patient_apt update -q || true
-    is_installed mill || install_drbd || true
+    [ "$drbd" = none ] || install_drbd || true
     # The package only recommends nftables, and many server images leave out recommended packages.
     command -v nft >/dev/null || set -- nftables
     ! apt_install "$@" || return 0
@@ -65,7 +66,7 @@ install_drbd() {
     virtual=$(dpkg-query --show --showformat '${db:Status-Status} ${Package}\n' 'linux-image-virtual*' 2>/dev/null |
         sed -n 's/^installed linux-image-/linux-image-extra-/p')
     for name in $virtual "linux-modules-extra-${kernel#*-*-}"; do
-        ! is_available "$name" || set -- "$@" "$name"
+        [ "$drbd" != metapackage ] || ! is_available "$name" || set -- "$@" "$name"
     done
     patient_apt install -y -q --no-remove --no-install-recommends "$@"
 }
@@ -116,6 +117,7 @@ dnf config-manager --add-repo https://download.docker.com/linux/rhel/docker-ce.r
     fi
 }
 
+drbd=$3
 work=$(mktemp -d /var/tmp/mill.XXXXXX)
 trap 'rm -rf "$work"' EXIT
 # apt reads the file as a user of its own.
