@@ -1,4 +1,5 @@
-//! Measures pgbench on a mirror, beside a plain volume and beside DRBD that its own tools have set up. Then it times failovers.
+//! Measures pgbench on a mirror, beside a plain volume and beside DRBD that its own tools have set up. Then it times full
+//! comparisons and failovers.
 
 use std::time::{Duration, Instant};
 
@@ -29,6 +30,22 @@ const BARE_DRBD: &str = "mkdir -p /run/lock /var/lib/drbd; cd /var/lib/mill/volu
     drbdmeta --force 0 v08 $meta flex-external create-md
     drbdsetup-84 new-resource bare; drbdsetup-84 new-minor bare 0 0; drbdsetup-84 attach 0 $data $meta flexible
     drbdsetup-84 connect bare ipv4:$MILL_ADVERTISE:7700 ipv4:$PEER:7700 --protocol=C";
+
+/// Lets the bare DRBD compare checksums as Mill's does, at a fixed rate that the guests can't reach.
+const TUNE_BARE: &str = "drbdsetup-84 net-options ipv4:$MILL_ADVERTISE:7700 ipv4:$PEER:7700 --csums-alg=sha256 --max-buffers=20480
+    drbdsetup-84 disk-options 0 --c-plan-ahead=0 --c-min-rate=0 --resync-rate=400M";
+
+/// Makes a secondary compare all blocks: Mill's by a failed disk, and the bare one by command.
+const BEGIN_COMPARISON: [&str; 2] = [
+    "drbdsetup-84 detach $(grep -o '^ *[1-9][0-9]*: cs' /proc/drbd | tr -dc 0-9) --force",
+    "drbdsetup-84 invalidate 0",
+];
+
+/// Prints the MiB per second of the last copy, from the kernel's log.
+const COPY_RATE: &str = r"dmesg | tr -d '[]' | awk '
+    /Began resync/ { begun = $1; for (i = 1; i < NF; i++) if ($i ~ /^sync$/) kib = $(i + 1) }
+    /Resync done/ { rate = kib / 1024 / ($1 - begun) }
+    END { if (!rate) exit 1; print rate }'";
 
 const MOUNT_BARE: &str =
     "drbdsetup-84 primary 0 --force=yes; mkfs.ext4 -q -E nodiscard,root_owner=101:101 /dev/drbd0
@@ -76,7 +93,25 @@ fn throughput(primary: &Guest, secondary: &Guest) -> Result<(), Failed> {
     for (project, _) in &PROJECTS[1..] {
         primary.mill.ok(&["down", "--purge", "--yes", "-p", project])?;
     }
+    comparisons(primary, secondary)?;
     secondary.shell(&format!("{TOOLS}; drbdsetup-84 down bare")).map(drop)
+}
+
+fn comparisons(primary: &Guest, secondary: &Guest) -> Result<(), Failed> {
+    for (guest, peer) in [(primary, secondary), (secondary, primary)] {
+        guest.shell(&format!("{TOOLS}; PEER={}; {TUNE_BARE}", peer.address()))?;
+    }
+    let mut rates = [vec![], vec![]];
+    for _ in 0..ROUNDS {
+        for (begin, rates) in BEGIN_COMPARISON.iter().zip(&mut rates) {
+            secondary.shell(&format!("{TOOLS}; dmesg --clear; {begin}"))?;
+            let rate = poll(Duration::from_secs(2), "the comparison has ended", WITHIN, || {
+                secondary.shell(COPY_RATE).map(PollResult::Yes)
+            })?;
+            rates.push(rate.trim().parse().or_fail(&rate)?);
+        }
+    }
+    rates_beside(("MiB compared on a mirror", &rates[0]), ("a tuned DRBD without Mill", &rates[1]))
 }
 
 fn failovers(shop: &mut Shop) -> Result<(), Failed> {

@@ -83,13 +83,15 @@ const ACTIVITY_LOG: u16 = 23;
 /// `DRBD_MD_INDEX_FLEX_EXT`: the metadata has a device of its own, so the image stays plain ext4.
 const EXTERNAL: i32 = -2;
 
-const DISK_SETTINGS: [(u16, u32); 6] = [
+const DISK_SETTINGS: [(u16, u32); 7] = [
     // on-io-error detach
     (6, 2),
     // fencing resource-and-stonith: a primary that loses a complete peer freezes its I/O.
     (7, 2),
-    // resync-rate, in KiB/s: the rate at which a copy begins. From the default, it would gain only 10 MiB/s in each second.
+    // resync-rate, in KiB/s: the rate at which a copy begins
     (8, 100 << 10),
+    // c-plan-ahead, in tenths of a second. With the default, a copy gains only 10 MiB/s in each second (`drbd_rs_controller`).
+    (11, 5),
     // c-fill-target, in sectors: 2 MiB of a copy are on their way.
     (13, 4096),
     // c-max-rate, in KiB/s
