@@ -273,7 +273,7 @@ impl Cluster {
     /// Returns a volume outside of a mirror that its users need on the same node. It prevents a failover.
     ///
     /// A directory doesn't count. Only tasks and exempt services can have one, and they wait for its node. Nor does a new
-    /// volume without data, which is created again.
+    /// volume without data, which is created again, or one that only a spawned task mounts.
     pub fn unmirrored_neighbour(&self, mirror: &Mirror) -> Option<VolumeId> {
         let tied = self.tied_volumes(&mirror.volume_ids().next()?);
         let mut others = tied.iter().map(|name| VolumeId::new(&mirror.project, name));
@@ -283,6 +283,7 @@ impl Cluster {
                 && self.volumes.get(id).is_some_and(|it| {
                     !it.is_deleted && it.directory.is_none() && !it.awaits_mirror && is_apart(it.node)
                 })
+                && !(self.level >= MIRROR_CHANGES && self.is_only_for_spawned_tasks(id))
         })
     }
 

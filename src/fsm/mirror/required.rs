@@ -91,9 +91,25 @@ impl Cluster {
     /// Returns true if a workload's new named volume needs a mirror, perhaps because of another of its users.
     pub(crate) fn is_to_be_mirrored(&self, workload: &Workload, mount: &VolumeMount) -> bool {
         let by_config = |spec: &ProjectSpec| mirrored_by(spec).iter().any(|id| id.name == mount.name);
+        let by_coming_config = || match self.active_deploy(&workload.project) {
+            Some(deploy) => by_config(&deploy.target),
+            // A scheduled task creates its volumes at its first run.
+            None => self.projects.get(&workload.project).is_some_and(|project| by_config(&project.spec())),
+        };
         self.size_for_mirror(workload, &mount.path).is_some()
-            || self.level >= MIRROR_CHANGES
-                && self.active_deploy(&workload.project).is_some_and(|deploy| by_config(&deploy.target))
+            || self.level >= MIRROR_CHANGES && by_coming_config()
+    }
+
+    /// Returns true if only tasks that were started by hand mount a volume. They end with their node.
+    pub(super) fn is_only_for_spawned_tasks(&self, id: &VolumeId) -> bool {
+        let has_mount = |spec: &ProjectSpec| {
+            spec.containers().flat_map(|it| it.persistent_volumes()).any(|it| it.name == id.name)
+        };
+        let mut users = self.volume_users(id).peekable();
+        users.peek().is_some()
+            && users.all(|(user, _)| user.is_task)
+            && !self.projects.get(&id.project).is_some_and(|project| has_mount(&project.spec()))
+            && !self.active_deploy(&id.project).is_some_and(|deploy| has_mount(&deploy.target))
     }
 
     pub(crate) fn can_await_mirror(&self, node: NodeId) -> bool {

@@ -34,7 +34,7 @@ pub(crate) struct Shop {
     pub(crate) extra_size: Bytes,
     /// The requirement of a second service with a volume, if there is one.
     pub(crate) queue: Option<Availability>,
-    /// The node of a scheduled task that mounts [`DATA`] and a directory.
+    /// The node of a scheduled task that mounts [`DATA`], a volume of its own and a directory.
     pub(crate) dump_node: Option<NodeName>,
 }
 
@@ -113,6 +113,7 @@ fn dump(node: &NodeName) -> Option<TaskSpec> {
     task.name = name("dump".to_owned())?;
     task.schedule = Some("0 0 1 6 *".to_owned());
     task.on_deploy = Some(false);
+    task.container.volumes.push(mount("dumps", None)?);
     task.place.push(Place::Node { name: node.clone() });
     task.container.options.mounts.push(NodeMount {
         source: "/srv/shop/backups".to_owned(),

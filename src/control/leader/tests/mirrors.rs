@@ -238,6 +238,31 @@ fn both_nodes_of_a_mirror_have_the_same_sector_size() {
 }
 
 #[test]
+fn volumes_that_tasks_create_do_not_prevent_a_failover() {
+    let with_volume = |name: &str, volume| {
+        let mut spec = task(name, name);
+        spec.container.volumes = mounting(name, &["data", volume], true).container.volumes;
+        spec
+    };
+    let database =
+        ServiceSpec { availability: Some(Availability::High), ..mounting("a", &["data", "wal"], true) };
+    let mut dump = with_volume("dump", "dumps");
+    (dump.schedule, dump.on_deploy) = (Some("0 0 1 6 *".to_owned()), Some(false));
+    let mut world = in_sync_with(vec![database.clone()]);
+    world.begin(&project("shop", vec![database], vec![dump.clone()]), DeployKind::Deploy);
+    rest(&mut world);
+
+    for (id, spec) in [("dump-aaaa", dump), ("shell-aaaa", with_volume("shell", "scratch"))] {
+        let (id, project, spec) = (id.parse().unwrap(), "shop".parse().unwrap(), Arc::new(spec));
+        world.apply(Command::SpawnTask { id, project, spec, by: "ann".to_owned() }).unwrap();
+        world.decide();
+    }
+    let awaits_mirror = |id: &str| world.cluster.volumes[&id.parse::<VolumeId>().unwrap()].awaits_mirror;
+    assert_eq!(["shop/dumps", "shop/scratch"].map(awaits_mirror), [true, false]);
+    assert_eq!(world.cluster.unmirrored_neighbour(mirror(&world)), None);
+}
+
+#[test]
 fn replacements_leave_the_room_that_the_secondary_keeps() {
     let web = ServiceSpec {
         depends_on: vec!["a".parse().unwrap()],

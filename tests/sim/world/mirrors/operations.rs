@@ -10,7 +10,7 @@ use mill_drivers::disk::Crash;
 use mill_fsm::transfer::TransferKind;
 use mill_fsm::{Cluster, Command, DataCommand, DeployKind};
 use mill_model::availability::Availability;
-use mill_model::{AllocId, Bytes, NodeId, ProjectSpec, RunAction, VolumeId};
+use mill_model::{AllocId, Bytes, NodeId, ProjectName, ProjectSpec, RunAction, TaskSpec, VolumeId};
 
 use super::protection::Exception;
 use crate::daemon::raft::Proposer;
@@ -27,7 +27,7 @@ pub(crate) enum Operation {
     AddService,
     /// Gives one service `availability: normal`.
     ExemptService,
-    /// Adds a scheduled task that mounts a volume and a directory, and takes it away again.
+    /// Adds a scheduled task that mounts volumes and a directory, runs it, and takes it away again.
     AddDump,
     DeployNeighbour,
     RunTask,
@@ -47,6 +47,7 @@ pub(super) enum Step {
     SetStore,
     /// Deploys the present config.
     Deploy,
+    RunDump,
     RemoveDump,
     DeployNeighbour,
     Run(RunAction),
@@ -163,12 +164,11 @@ impl World {
                 let spec = ProjectSpec { name: id.project, services: vec![], tasks: vec![] };
                 Some(begin(DeployKind::Undeploy, spec, false))
             }
-            Step::RunTask => shop::one_off().map(|spec| Command::SpawnTask {
-                id: AllocId::derive(&spec.name, self.dice.draw()),
-                project: id.project,
-                spec: Arc::new(spec),
-                by: "user".to_owned(),
-            }),
+            Step::RunTask => shop::one_off().map(|spec| self.spawn(id.project, spec)),
+            Step::RunDump => {
+                let tasks = cluster.projects.get(&id.project).map(|project| project.spec().tasks);
+                tasks.and_then(|mut tasks| tasks.pop()).map(|spec| self.spawn(id.project, spec))
+            }
             Step::BackUp => Some(DataCommand::RequestBackup(id).into()),
             Step::Restore | Step::Switch => self.transfer(cluster, step)?,
             Step::Drain(node) | Step::DrainForReboot(node) => {
@@ -181,6 +181,11 @@ impl World {
                 None
             }
         })
+    }
+
+    fn spawn(&mut self, project: ProjectName, spec: TaskSpec) -> Command {
+        let id = AllocId::derive(&spec.name, self.dice.draw());
+        Command::SpawnTask { id, project, spec: Arc::new(spec), by: "user".to_owned() }
     }
 
     /// Refuses a deploy as the API does: if it doesn't fit, or would break a requirement.
@@ -278,7 +283,7 @@ fn steps_of(operation: Operation, node: NodeId, secondary: NodeId) -> Vec<Step> 
         | Operation::AddService
         | Operation::ExemptService
         | Operation::Resize => vec![Step::Deploy],
-        Operation::AddDump => vec![Step::Deploy, Step::RemoveDump],
+        Operation::AddDump => vec![Step::Deploy, Step::RunDump, Step::RemoveDump],
         Operation::DeployNeighbour => vec![Step::DeployNeighbour],
         Operation::RunTask => vec![Step::RunTask],
         Operation::StopAndStart => vec![Step::Run(RunAction::Stop), Step::Run(RunAction::Start)],
