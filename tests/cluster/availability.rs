@@ -4,7 +4,7 @@ use std::fs;
 
 use mill_cli::Exit;
 use mill_drivers::images::ImageConfig;
-use mill_model::{Bytes, ImageRef, Phase};
+use mill_model::{Bytes, ImageRef, Phase, VolumeId};
 
 use super::client::{Client, compose_nodes, run_test};
 use super::machine::TestNode;
@@ -198,6 +198,28 @@ volumes: {data: {}, wal: {}}";
         })
         .await;
         shows(&root, "the mirror that has the volume data isn't in sync").await;
+    });
+}
+
+#[test]
+fn volume_grows_while_a_task_of_the_first_deploy_fills_it() {
+    run_test(async || {
+        let nodes = nodes_with_drbd().await;
+        let root = Client::on_node(&nodes[0]);
+        let services = "services:
+  seed: {image: registry.test/db:v1, volumes: ['data:/data']}
+  db: {image: registry.test/db:v1, volumes: ['data:/data'], depends_on: {seed: {condition: service_completed_successfully}}}
+volumes: {data: {}}";
+        root.write("compose.yaml", &format!("{HIGH}{services}"));
+        root.expect("deploy --detach --yes", Exit::Ok).await;
+        let id: VolumeId = "notes/data".parse().unwrap();
+        until("the volume has grown", async || {
+            pass(secs(1)).await;
+            let size = nodes[0].cluster().volumes.get(&id).and_then(|volume| volume.size);
+            (size == Some(Bytes(6 << 30))).then_some(()).ok_or(format!("{size:?}"))
+        })
+        .await;
+        assert_eq!(nodes[0].cluster().active_deploys().len(), 1);
     });
 }
 

@@ -4,12 +4,14 @@
 
 use std::time::Duration;
 
+use mill_control::leader::coming_spec;
 use mill_control::leader::transfers::{VolumeGroup, new_transfer};
 use mill_fsm::mirror::MirrorCommand;
 use mill_fsm::presence::Presence;
 use mill_fsm::transfer::{TransferKind, TransferState};
+use mill_fsm::volume::Volume;
 use mill_fsm::{Command, DataCommand};
-use mill_model::limits::MIRROR_GROWS_AT_PERCENT;
+use mill_model::limits::{MIRROR_GROWS_AT_PERCENT, MIRROR_SIZE_MIN};
 use mill_model::mirror::{automatic_size, grown_size};
 use mill_model::volume::percent_full;
 use mill_model::{ProjectName, VolumeId};
@@ -31,7 +33,7 @@ pub(super) struct Sizing {
     has_caught_up: bool,
 }
 
-/// Lists the projects that require high availability, and have a volume on this node.
+/// Lists the projects whose volumes on this node have a mirror, or may need one.
 pub(super) fn due_projects<'a>(context: &Context<'a>) -> impl Iterator<Item = ProjectName> + 'a {
     let Context { cluster, node, .. } = *context;
     let is_due = move |name: &ProjectName, project: &mill_fsm::Project| {
@@ -39,7 +41,10 @@ pub(super) fn due_projects<'a>(context: &Context<'a>) -> impl Iterator<Item = Pr
             && project.services.values().any(|service| service.spec.requires_high_availability())
             && cluster.volumes.iter().any(|(id, volume)| id.project == *name && volume.node == node)
     };
-    cluster.projects.iter().filter(move |(name, project)| is_due(name, project)).map(|(name, _)| name.clone())
+    let required = cluster.projects.iter().filter(move |(name, project)| is_due(name, project));
+    // A project has no config during its first deploy, and after `mill down`.
+    let mirrors = cluster.mirrors.values().filter(move |mirror| mirror.pair.primary == node);
+    required.map(|(name, _)| name).chain(mirrors.map(|mirror| &mirror.project)).cloned()
 }
 
 impl Sizing {
@@ -50,20 +55,30 @@ impl Sizing {
     /// Lists the volumes whose size is Mill's to choose.
     fn volumes(&self, context: &Context<'_>) -> Vec<VolumeId> {
         let cluster = context.cluster;
-        let Some(spec) = cluster.projects.get(&self.project).map(mill_fsm::Project::spec) else {
-            return vec![];
-        };
-        let is_automatic = |id: &VolumeId| {
-            let mut mounts = spec.containers().flat_map(|container| container.persistent_volumes());
-            let is_configured = mounts.any(|mount| mount.name == id.name && mount.size().is_some());
-            cluster.volumes.get(id).is_some_and(|volume| {
-                volume.node == context.node
-                    && volume.presence == Presence::Present
-                    && (volume.size.is_none() || !is_configured)
-            })
-        };
+        let spec = coming_spec(cluster, &self.project);
         let needed = cluster.volumes_to_mirror(&self.project);
-        needed.iter().map(|name| VolumeId::new(&self.project, name)).filter(is_automatic).collect()
+        let is_configured = |id: &VolumeId| {
+            let mut mounts =
+                spec.iter().flat_map(|spec| spec.containers()).flat_map(|it| it.persistent_volumes());
+            mounts.any(|mount| mount.name == id.name && mount.size().is_some())
+        };
+        // A smaller volume has its size from a config that is gone.
+        let is_used_without_size = |id: &VolumeId, size| {
+            let mut mounts = cluster.volume_users(id).map(|(_, mount)| mount).peekable();
+            size >= MIRROR_SIZE_MIN && mounts.peek().is_some() && mounts.all(|mount| mount.size().is_none())
+        };
+        let is_automatic = |id: &VolumeId, volume: &Volume| match volume.size {
+            None => needed.contains(&id.name),
+            Some(_) if is_configured(id) => false,
+            Some(size) => {
+                needed.contains(&id.name) || cluster.mirror_of(id).is_some() && is_used_without_size(id, size)
+            }
+        };
+
+        let here = cluster.volumes.iter().filter(|(id, volume)| {
+            id.project == self.project && volume.node == context.node && volume.presence == Presence::Present
+        });
+        here.filter(|(id, volume)| is_automatic(id, volume)).map(|(id, _)| id.clone()).collect()
     }
 
     /// One transfer has all volumes without a size, so that their services restart once.
