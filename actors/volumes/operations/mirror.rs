@@ -61,7 +61,14 @@ async fn measure(volumes: &dyn Volumes, ids: &[VolumeId]) -> Vec<VolumeUse> {
         if let Some(status) = volumes.status(id).await
             && let Some(used) = status.used
         {
-            uses.push(VolumeUse { volume: id.clone(), size: status.size, used, free: status.free, room });
+            uses.push(VolumeUse {
+                volume: id.clone(),
+                size: status.size,
+                used,
+                free: status.free,
+                inodes_percent: status.inodes_percent,
+                room,
+            });
         }
     }
     uses

@@ -195,6 +195,7 @@ impl Image {
             status.used = Some(Bytes(disk.f_blocks.saturating_sub(disk.f_bfree) * disk.f_frsize));
             // Without a free inode no file can be made.
             status.free = Some(Bytes(if disk.f_ffree == 0 { 0 } else { disk.f_bavail * disk.f_frsize }));
+            status.inodes_percent = disk.f_files.saturating_sub(disk.f_ffree) * 100 / disk.f_files.max(1);
             status.is_damaged = self.is_damaged();
         }
         status

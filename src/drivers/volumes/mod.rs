@@ -235,6 +235,8 @@ pub struct VolumeStatus {
     pub used: Option<Bytes>,
     /// Space that is left of its size.
     pub free: Option<Bytes>,
+    /// The share of its inodes that are taken. Zero without a file system of its own.
+    pub inodes_percent: u64,
     /// True if the kernel has met an error in its file system.
     pub is_damaged: bool,
     /// Foreign data that was found in its place.

@@ -10,9 +10,8 @@ use mill_fsm::mirror::{Growth, GrowthPhase, Mirror, MirrorCommand};
 use mill_model::VolumeId;
 use mill_model::limits::VOLUME_NEARLY_FULL_PERCENT;
 use mill_model::mirror::MirrorCopy;
-use mill_model::volume::percent_full;
 
-use super::MirrorOperation;
+use super::{MirrorOperation, VolumeUse};
 use crate::context::Context;
 use crate::operation::{Operation, OperationError, Reply};
 use crate::runner::{Next, Procedure, Recovery};
@@ -103,7 +102,7 @@ impl Procedure for Enlargement {
         self.step = match (std::mem::replace(&mut self.step, Step::Choose), reply) {
             // A full database is worse than one copy.
             (Step::Working(alone), Reply::Uses(uses)) => {
-                let mut percents = uses.iter().filter_map(|it| Some(percent_full(it.used, it.free?)));
+                let mut percents = uses.iter().filter_map(VolumeUse::percent_full);
                 if percents.any(|it| it >= VOLUME_NEARLY_FULL_PERCENT) { Step::Report(alone) } else { rest }
             }
             (Step::Working(outcome), _) => Step::Report(outcome),

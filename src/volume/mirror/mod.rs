@@ -19,6 +19,7 @@ use std::ops::Range;
 
 use mill_fsm::mirror::Mirror;
 use mill_model::mirror::{MirrorConnection, MirrorCopy, MirrorEpoch, MirrorId};
+use mill_model::volume::percent_full;
 use mill_model::{Bytes, ProjectName, Timestamp, VolumeId};
 
 use crate::context::Context;
@@ -78,8 +79,22 @@ pub struct VolumeUse {
     pub size: Option<Bytes>,
     pub used: Bytes,
     pub free: Option<Bytes>,
+    /// The share of its inodes that are taken.
+    pub inodes_percent: u64,
     /// The space that volumes may still reserve on its disk.
     pub room: Option<Bytes>,
+}
+
+impl VolumeUse {
+    /// Returns the share of its space or of its inodes that is taken, whichever is larger.
+    fn percent_full(&self) -> Option<u64> {
+        Some(percent_full(self.used, self.free?).max(self.inodes_percent))
+    }
+
+    /// Returns the part of its size that its files need. A file system gets inodes in proportion to its size.
+    fn needed(&self) -> Bytes {
+        self.used.max(Bytes(self.size.unwrap_or_default().0 / 100 * self.inodes_percent))
+    }
 }
 
 /// The state machine of a node's mirrors.
@@ -186,5 +201,23 @@ fn procedure(task: &MirrorTask) -> Box<dyn Procedure> {
         MirrorTask::Compare => Box::new(comparison::Comparison::default()),
         MirrorTask::Dissolve(id) => Box::new(stray::Cleanup::new(MirrorOperation::Dissolve(id))),
         MirrorTask::Abandon(id) => Box::new(stray::Cleanup::new(MirrorOperation::Stop(vec![id]))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn small_files_fill_a_volume_by_its_inodes() {
+        let found = VolumeUse {
+            volume: "shop/data".parse().unwrap(),
+            size: Some(Bytes(1000)),
+            used: Bytes(10),
+            free: Some(Bytes(990)),
+            inodes_percent: 80,
+            room: None,
+        };
+        assert_eq!((found.percent_full(), found.needed()), (Some(80), Bytes(800)));
     }
 }

@@ -13,7 +13,6 @@ use mill_fsm::volume::Volume;
 use mill_fsm::{Command, DataCommand};
 use mill_model::limits::{MIRROR_GROWS_AT_PERCENT, MIRROR_SIZE_MIN};
 use mill_model::mirror::{automatic_size, grown_size};
-use mill_model::volume::percent_full;
 use mill_model::{ProjectName, VolumeId};
 
 use super::{MirrorOperation, VolumeUse};
@@ -149,8 +148,8 @@ impl Procedure for Sizing {
 fn growth(context: &Context<'_>, found: &VolumeUse) -> Option<Command> {
     let cluster = context.cluster;
     let size = cluster.volumes.get(&found.volume)?.size?;
-    let wanted = grown_size(size, found.used, found.room);
-    let is_due = percent_full(found.used, found.free?) >= MIRROR_GROWS_AT_PERCENT
+    let wanted = grown_size(size, found.needed(), found.room);
+    let is_due = found.percent_full()? >= MIRROR_GROWS_AT_PERCENT
         && found.size >= Some(size)
         && wanted > size
         && cluster.mirror_of(&found.volume).is_none_or(|it| cluster.coming_size(it, &found.volume).is_none())

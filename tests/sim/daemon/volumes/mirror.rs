@@ -94,6 +94,7 @@ impl World {
             size: Some(usage.size),
             used: usage.used,
             free: Some(Bytes(usage.size.0.saturating_sub(usage.used.0))),
+            inodes_percent: 0,
             room: self.here.is_volume_disk_full.then_some(Bytes(0)),
         })
     }
