@@ -9,6 +9,7 @@ mod upgrade;
 
 use std::fs;
 use std::io::{self, Write as _};
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
@@ -76,8 +77,13 @@ impl Shop {
         self.deploy_with(availability, size, "")
     }
 
-    /// `rest` has further services, which may share `wal`.
     fn deploy_with(&self, availability: &str, size: &str, rest: &str) -> Result<(), Failed> {
+        let file = self.write_config(availability, size, rest)?;
+        self.mill()?.ok(&["deploy", "-f", text(&file)?]).map(drop)
+    }
+
+    /// `rest` has further services, which may share `wal`.
+    fn write_config(&self, availability: &str, size: &str, rest: &str) -> Result<PathBuf, Failed> {
         let image = self.guests[0].image("hello:v1");
         let is_shared = !rest.is_empty();
         let config = format!(
@@ -95,7 +101,7 @@ service "db" {{
         );
         let file = self.mill()?.home().join("mill.kdl");
         fs::write(&file, config).or_fail("a config file")?;
-        self.mill()?.ok(&["deploy", "-f", text(&file)?]).map(drop)
+        Ok(file)
     }
 
     fn volume(&self) -> Result<Value, Failed> {

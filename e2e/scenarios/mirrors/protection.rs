@@ -1,11 +1,13 @@
 //! Changes a protected project in the ways that must keep its mirror in sync, and then lets its nodes fail.
 
+use super::super::transfers::text;
 use super::{DATA, RECOVERS_WITHIN, Roles, Shop};
 use crate::harness::failed::expect;
 use crate::harness::guest::Guest;
 use crate::harness::ledger::Database;
 use crate::harness::{Context as _, Failed, Machine, PollResult, until};
 
+const FILLER: &str = "/var/lib/mill/volumes/filler";
 const FILES: &str = "/var/lib/mill/volumes/shop/files";
 
 /// The part of a volume of 1 GiB that a short copy may read. Its empty file system takes 33 MiB at most.
@@ -19,6 +21,7 @@ pub(super) fn run(_: &Machine, guests: Vec<Guest>) -> Result<(), Failed> {
     let connection = shop.marks(roles)?;
 
     let uploads = uploads(&shop);
+    refuses_a_volume_for_a_full_secondary(&shop, roles, &uploads)?;
     shop.deploy_with("high", r#"size="32M""#, &uploads)?;
     has_read_little(&shop.guests[roles.primary])?;
     shop.deploy_with("high", r#"size="96M""#, &uploads)?;
@@ -53,6 +56,20 @@ fn uploads(shop: &Shop) -> String {
     stop drain="0s" grace="10s"
 }}"#
     )
+}
+
+fn refuses_a_volume_for_a_full_secondary(shop: &Shop, roles: Roles, uploads: &str) -> Result<(), Failed> {
+    let file = shop.write_config("high", r#"size="32M""#, uploads)?;
+    let is_refused = |expected: bool| {
+        until("the plan follows the secondary's free space", RECOVERS_WITHIN, || {
+            let plan = shop.mill()?.run(&["plan", "-f", text(&file)?])?;
+            Ok(PollResult::at(plan.err.contains("has their mirror, and must reserve") == expected, plan))
+        })
+    };
+    shop.guests[roles.secondary].shell(&format!("fallocate -l 5G {FILLER}"))?;
+    is_refused(true)?;
+    shop.guests[roles.secondary].shell(&format!("rm {FILLER}"))?;
+    is_refused(false)
 }
 
 fn has_read_little(node: &Guest) -> Result<(), Failed> {
@@ -90,14 +107,13 @@ fn survives_a_power_cut(shop: &mut Shop, roles: Roles) -> Result<(), Failed> {
 }
 
 fn continues_with_a_full_disk(shop: &mut Shop, roles: Roles) -> Result<(), Failed> {
-    let filler = "/var/lib/mill/volumes/filler";
     let free = "$(df --output=avail -k /var/lib/mill/volumes | tail -1)";
     shop.guests[roles.primary].shell(&format!(
-        "fallocate -l $(({free} - 1024))K {filler} && ! dd if=/dev/zero of={filler}-rest bs=4K && sync -f {filler}"
+        "fallocate -l $(({free} - 1024))K {FILLER} && ! dd if=/dev/zero of={FILLER}-rest bs=4K && sync -f {FILLER}"
     ))?;
     shop.guests[roles.secondary].cut_power()?;
     shop.is_served_by(roles.primary)?;
-    shop.guests[roles.primary].shell(&format!("rm {filler}*")).map(drop)
+    shop.guests[roles.primary].shell(&format!("rm {FILLER}*")).map(drop)
 }
 
 fn halts_without_losing_its_cache(shop: &Shop, roles: Roles) -> Result<(), Failed> {

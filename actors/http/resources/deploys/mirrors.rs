@@ -8,6 +8,7 @@ use mill_fsm::level::MIRROR_CHANGES;
 use mill_fsm::mirror::mirrored_by;
 use mill_model::limits::{MIRROR_PORTS, MIRROR_SIZE_MIN};
 use mill_model::mirror::automatic_size;
+use mill_model::names::VolumeName;
 use mill_model::{Bytes, ProjectSpec, VolumeId};
 use mill_views::plan::Notes;
 
@@ -48,6 +49,7 @@ pub(super) async fn check(
     let known = volumes::all(server, &cluster, caller).await;
     let (mut rooms, _) = rooms(server, &cluster, caller).await?;
     let mut total = Bytes(0);
+    let mut sizes = vec![];
     let mut last_user = None;
     for id in &new {
         let users = target.volume_users();
@@ -69,11 +71,13 @@ pub(super) async fn check(
             None => mount.size().unwrap_or(MIRROR_SIZE_MIN),
         };
         total = Bytes(total.0.saturating_add(size.0));
+        sizes.push((&id.name, size));
         last_user = Some(user);
     }
     if let Some(user) = last_user.filter(|_| total > MIRROR_SIZE_MIN) {
         notes.entry(user.clone()).or_default().push(reservation(total));
     }
+    check_present_secondaries(&cluster, target, &sizes, &rooms)?;
     check_second_node(&cluster, target, new.iter().find_map(|id| known.get(id)), total, &rooms)
 }
 
@@ -148,6 +152,39 @@ fn reserve(rooms: &mut Rooms, volume: &Volume, size: Bytes) -> Result<(), ApiErr
                 volume.node
             ))
     })?;
+    Ok(())
+}
+
+/// A volume that is used together with a mirrored one needs the same secondary. Until it has that, neither can fail over.
+fn check_present_secondaries(
+    cluster: &Cluster,
+    target: &ProjectSpec,
+    new: &[(&VolumeName, Bytes)],
+    rooms: &Rooms,
+) -> Result<(), ApiError> {
+    for group in target.volume_groups() {
+        let names = || group.iter().flat_map(|user| user.container.persistent_volumes()).map(|it| &it.name);
+        let mirror = names().find_map(|name| cluster.mirror_of(&VolumeId::new(&target.name, name)));
+        let Some(node) = mirror.and_then(|mirror| cluster.nodes.get(&mirror.plan.secondary?)) else {
+            continue;
+        };
+        let node = &node.facts.name;
+
+        let joining = new.iter().filter(|(name, _)| names().any(|it| it == *name));
+        let needed = Bytes(joining.fold(0, |sum, (_, size)| size.0.saturating_add(sum)));
+        if let Some(room) = rooms.get(node).filter(|room| **room < needed) {
+            let message = format!("not enough disk space to mirror the volumes of {}", target.name);
+            return Err(ApiError::new(Code::Unplaceable, message)
+                .because(format!(
+                    "{node} has their mirror, and must reserve {} more, but has {} available",
+                    human(needed),
+                    human(*room)
+                ))
+                .hint(format!(
+                    "free some space there, give new volumes a smaller `size`, or move the mirror with `mill drain {node}`"
+                )));
+        }
+    }
     Ok(())
 }
 

@@ -203,22 +203,35 @@ impl<'a> Planner<'a> {
         let Self { facts, idle, .. } = *self;
         let Some(present) = mirror.plan.secondary else { return self.choose(volumes, |_| true) };
 
-        let is_troubled = idle.contains(&present) || mirror.secondary_report.trouble.is_some();
-        let replace_at = mirror.unprotected_since.after(REPLACE_AFTER);
-        let is_failing = is_troubled && !mirror.is_in_sync() && mirror.pair.secondary == Some(present);
-        if is_failing && facts.now < replace_at {
-            self.decision.wake_at(replace_at);
+        // Volumes that fail over together need the same node, so each of their mirrors must work there.
+        let together = self
+            .mirrors()
+            .filter(|it| it.id == mirror.id || are_tied(facts.cluster, it, &mirror.plan.volumes));
+        let failing = together.filter(|it| {
+            let is_troubled = idle.contains(&present) || it.secondary_report.trouble.is_some();
+            is_troubled && !it.is_in_sync() && it.pair.secondary == Some(present)
+        });
+        match failing.map(|it| it.unprotected_since.after(REPLACE_AFTER)).min() {
+            Some(replace_at) if facts.now < replace_at => self.decision.wake_at(replace_at),
+            Some(_) => return Some(self.choose_next(volumes, present).unwrap_or(present)),
+            None => {}
         }
 
         let is_working =
             !idle.contains(&present) && facts.cluster.nodes.get(&present).is_some_and(|node| !node.drains);
         let should_go = drains_volumes(facts.cluster, present)
-            || is_failing && facts.now >= replace_at
             || is_working && self.choose(volumes, |node| node == present).is_none();
         if !should_go {
             return Some(present);
         }
         Some(self.choose(volumes, |node| node != present).unwrap_or(present))
+    }
+
+    /// Takes the nodes in turn. The leader doesn't know their free disk space, and would alternate between two that are full.
+    fn choose_next(&self, volumes: &VolumeGroup, failed: NodeId) -> Option<NodeId> {
+        let nodes = || self.facts.cluster.nodes.keys().copied();
+        let mut in_turn = nodes().filter(|node| *node > failed).chain(nodes().filter(|node| *node < failed));
+        in_turn.find_map(|next| self.choose(volumes, |node| node == next))
     }
 
     fn choose(&self, volumes: &VolumeGroup, is_candidate: impl Fn(NodeId) -> bool) -> Option<NodeId> {

@@ -263,6 +263,37 @@ fn volumes_that_tasks_create_do_not_prevent_a_failover() {
 }
 
 #[test]
+fn volume_that_can_not_join_on_the_secondary_takes_the_others_to_another_node() {
+    let mut world = in_sync();
+    let larger = ServiceSpec {
+        availability: Some(Availability::High),
+        ..mounting("a", &["data", "wal", "files"], false)
+    };
+    world.begin(&project("shop", vec![larger], vec![]), DeployKind::Deploy);
+    rest(&mut world);
+    let files: VolumeId = "shop/files".parse().unwrap();
+    let stamp = world.cluster.volumes[&files].stamp();
+    let (volume, presence) = (files.clone(), Presence::Present);
+    let report = PresenceReport { volume, node: NodeId(1), stamp, presence, fingerprint: None };
+    world.apply(DataCommand::ReportPresence(report).into()).unwrap();
+    rest(&mut world);
+
+    let Mirror { id, pair, .. } = *world.cluster.mirror_of(&files).unwrap();
+    let sizes = [(files.name, MIRROR_SIZE_MIN)].into();
+    let step = MirrorStep::ContinueAlone;
+    let request = MirrorRequest { id, node: NodeId(1), epoch: pair.epoch, phase: pair.phase, step, sizes };
+    world.apply(MirrorCommand::Advance(request).into()).unwrap();
+    let report = MirrorReport { trouble: Some("the disk is full".to_owned()), copied_percent: None };
+    world.apply(MirrorCommand::Report { id, node: NodeId(2), report }.into()).unwrap();
+    rest(&mut world);
+    world.pass(Duration::from_secs(200));
+    rest(&mut world);
+
+    let planned: Vec<_> = world.cluster.mirrors.values().map(|mirror| mirror.plan.secondary).collect();
+    assert_eq!(planned, [Some(NodeId(3)); 2]);
+}
+
+#[test]
 fn replacements_leave_the_room_that_the_secondary_keeps() {
     let web = ServiceSpec {
         depends_on: vec!["a".parse().unwrap()],
