@@ -9,7 +9,7 @@ use mill_fsm::mirror::mirrored_by;
 use mill_model::limits::{MIRROR_PORTS, MIRROR_SIZE_MIN};
 use mill_model::mirror::automatic_size;
 use mill_model::names::VolumeName;
-use mill_model::{Bytes, ProjectSpec, VolumeId};
+use mill_model::{Bytes, ProjectSpec, VolumeId, WorkloadName};
 use mill_views::plan::Notes;
 
 use super::volume_sizes::{Rooms, rooms};
@@ -32,7 +32,7 @@ pub(super) async fn check(
         let warning = ids.filter(|id| mirrored.contains(id)).find_map(|id| single_copy(&cluster, &id))?;
         Some((user.name, warning))
     });
-    if let Some((user, warning)) = first_warning {
+    if let Some((user, warning)) = first_warning.or_else(|| mirrors_apart(&cluster, target)) {
         notes.entry(user.clone()).or_default().push(warning);
     }
 
@@ -99,6 +99,25 @@ fn single_copy(cluster: &Cluster, id: &VolumeId) -> Option<Warning> {
         format!("{id} has one copy, and can't fail over until {until}"),
         "`mill volume list` says `in sync` when it can",
     ))
+}
+
+/// Warns of volumes that a config makes fail over together, while their mirrors are on different nodes.
+fn mirrors_apart<'a>(cluster: &Cluster, target: &'a ProjectSpec) -> Option<(&'a WorkloadName, Warning)> {
+    target.volume_groups().into_iter().find_map(|group| {
+        let mounts = group.iter().flat_map(|user| user.container.persistent_volumes());
+        let ids = mounts.map(|mount| VolumeId::new(&target.name, &mount.name));
+        let mut mirrored = ids.filter_map(|id| Some((cluster.mirror_of(&id)?.pair.secondary?, id)));
+        let (node, first) = mirrored.next()?;
+        let (_, second) = mirrored.find(|(other, _)| *other != node)?;
+        let warning = Warning::new(
+            WarningCode::FirstMirror,
+            format!(
+                "{first} and {second} can't fail over until their mirrors are on one node, after the deploy"
+            ),
+            "`mill volume list` says `in sync` when they can",
+        );
+        Some((group.first()?.name, warning))
+    })
 }
 
 fn reservation(total: Bytes) -> Warning {
