@@ -195,8 +195,7 @@ impl World {
     /// Machines that were silent for too long.
     fn given_up(&self) -> DownNodes {
         let silence = |node: &NodeId| self.down_since(*node).map(|since| self.now.since(since));
-        let is_given_up =
-            |node: &NodeId| silence(node).is_some_and(|silence| silence >= self.timings.boot_grace);
+        let is_given_up = |node: &NodeId| silence(node).is_some_and(|silence| silence >= self.node_timeout);
         self.nodes().into_iter().filter(is_given_up).collect()
     }
 

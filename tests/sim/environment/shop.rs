@@ -18,7 +18,7 @@ pub(crate) const NEIGHBOUR: &str = "blog";
 /// The volume that `db` always has. Its size is automatic.
 pub(crate) const DATA: &str = "shop/data";
 
-/// A node of this size has room for `db` and one replica of `web`, but not for two.
+/// A node of this size fits `db` and one replica of `web`, but not two.
 pub(crate) const TIGHT_MEMORY: Bytes = Bytes(610 << 20);
 
 /// The choices in the project's config.
@@ -103,7 +103,7 @@ pub(crate) fn one_off() -> Option<TaskSpec> {
     Some(task)
 }
 
-/// The program in it ends by itself.
+/// The program in it exits after a while.
 pub(crate) fn task_image() -> Option<ImageRef> {
     image(0)
 }

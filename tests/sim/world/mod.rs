@@ -136,6 +136,8 @@ pub(crate) struct World {
     pub(crate) dice: SeededRng,
     pub(crate) log: Log,
     pub(crate) timings: Arc<Timings>,
+    /// The silence after which the leader counts a node as down.
+    pub(crate) node_timeout: Duration,
     /// The log level of the cluster.
     pub(crate) level: u32,
     pub(crate) weather: FaultRates,
@@ -184,6 +186,7 @@ impl World {
         let mut world = Self {
             now: START,
             log,
+            node_timeout: timings.boot_grace,
             timings,
             level: mill_fsm::level::LEVEL,
             wild: true,

@@ -224,7 +224,7 @@ impl World {
             return Ok(false);
         }
         if self.here.is_volume_disk_full {
-            return Err(OperationError::failed("the disk has no room"));
+            return Err(OperationError::failed("the disk is full"));
         }
         self.here.image_sizes.insert((copy.volume.clone(), copy.stamp), copy.size);
         Ok(true)

@@ -18,7 +18,7 @@ use crate::rng::SeededRng;
 use crate::world::log::note;
 use crate::world::{Event, SimResult, World, broken};
 
-/// The outcome of a power cut is judged after this time. The simulated leader gives a node up after 30 s.
+/// The outcome of a power cut is judged after this time. The simulated leader gives a node up after at most 30 s.
 const FAILOVER_WITHIN: Duration = Duration::from_secs(75);
 
 /// A longer outage, after which the leader has chosen another secondary.
@@ -28,7 +28,7 @@ const LONG_OUTAGE: Duration = Duration::from_secs(240);
 pub(super) enum Fault {
     /// The machine stays off until the outcome is judged.
     PowerCut,
-    /// So many faults that pass by themselves, some seconds apart. They must lose no write.
+    /// So many temporary faults, some seconds apart. They must lose no write.
     Storm(u64),
     /// The disk of one image fails. It works again for the next device.
     FailedDisk,

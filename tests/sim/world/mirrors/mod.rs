@@ -29,6 +29,9 @@ const REST_HOLDS: Duration = Duration::from_secs(3);
 /// Time limit for a step. A deploy may run into its deadline of ten minutes, forwards and backwards.
 const REST_WITHIN: Duration = Duration::from_secs(45 * 60);
 
+/// With this, the leader replaces stateless replicas before a mirror has taken over, as in a real cluster.
+const SHORT_NODE_TIMEOUT: Duration = Duration::from_secs(4);
+
 const ROUNDS: usize = 5;
 
 #[derive(Debug)]
@@ -58,6 +61,9 @@ impl World {
         world.user.capacity = 64_000;
         if world.dice.percent(70) {
             world.user.memory = TIGHT_MEMORY;
+        }
+        if world.dice.percent(60) {
+            world.node_timeout = SHORT_NODE_TIMEOUT;
         }
         world.kinds.extend(shop::task_image().and_then(|image| image.digest).map(|it| (it, Kind::Runs)));
 

@@ -55,7 +55,7 @@ pub(super) enum Step {
     RunTask,
     /// Fills [`DATA`] to this percentage.
     Fill(u64),
-    /// Fails unless [`DATA`] has room again.
+    /// Fails unless [`DATA`] has free space again.
     ExpectGrowth,
     FillDisk(NodeId),
     FreeDisks,

@@ -120,7 +120,7 @@ impl World {
         }
     }
 
-    /// Returns a mirror that has work to do. One whose secondary has no room makes no progress.
+    /// Returns a mirror that has work to do. One whose secondary's disk is full makes no progress.
     pub(super) fn unfinished_mirror_work(&self, cluster: &Cluster) -> Option<String> {
         let lacks_room = |node| self.machine(node).is_some_and(|machine| machine.is_volume_disk_full);
         for mirror in cluster.mirrors.values() {
@@ -197,7 +197,7 @@ impl World {
         self.truth.as_ref().is_none_or(|(_, before)| at > before.time)
     }
 
-    /// A copy that is being compared counts, because the secondary has no room for another.
+    /// A copy that is being compared counts, because the secondary has no space for another.
     fn has_second_copy(&self, cluster: &Cluster, id: &VolumeId) -> bool {
         let Some(volume) = cluster.volumes.get(id) else { return false };
         let mut others = self.machines().filter(|machine| machine.id != volume.node);
