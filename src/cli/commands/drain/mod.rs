@@ -122,10 +122,10 @@ pub(crate) async fn drain(ui: &mut Ui<'_>, api: &Api, args: &DrainArgs) -> Resul
         return tell(ui, &node, "is draining");
     }
     match empty(ui, api, &args.node, args.deadline).await? {
-        DrainOutcome::Nothing(node) => {
+        DrainOutcome::Nothing { node, keeps_mirror } => {
             let time_left = args.deadline.map(|deadline| deadline.saturating_sub(begun.elapsed()));
             replacements::wait(ui, api, services, time_left).await?;
-            tell(ui, &node, "is empty")
+            tell(ui, &node, if keeps_mirror { "is drained, but still has a mirror" } else { "is empty" })
         }
         DrainOutcome::Some => Err(CliError::new(Exit::Failed, format!("{} isn't empty yet", args.node))
             .because("the deadline has passed; the drain continues")
@@ -166,7 +166,7 @@ pub(crate) async fn leave(ui: &mut Ui<'_>, api: &Api, args: &LeaveArgs) -> Resul
     }
     api.drain_node(&name).await?;
     match empty(ui, api, &name, args.deadline).await? {
-        DrainOutcome::Nothing(_) | DrainOutcome::Some => {}
+        DrainOutcome::Nothing { .. } | DrainOutcome::Some => {}
         DrainOutcome::Interrupted => return Err(left_to_itself(&name).because("the node is still a member")),
     }
     volume_loss::confirm(ui, api, &name, args.yes).await.map_err(|error| CliError {
@@ -246,7 +246,10 @@ fn describe(knows: &NodeKnowledge) -> String {
 }
 
 enum DrainOutcome {
-    Nothing(Box<Node>),
+    Nothing {
+        node: Box<Node>,
+        keeps_mirror: bool,
+    },
     /// Something runs there, and the time is over.
     Some,
     Interrupted,
@@ -275,7 +278,8 @@ async fn empty(
                     list(&allocs.chain(moving).chain(mirrors::leaving(&mirrored)).collect::<Vec<_>>());
                 if names.is_empty() {
                     reasons().try_for_each(|reason| ui.say(&reason))?;
-                    return Ok(DrainOutcome::Nothing(Box::new(node)));
+                    let keeps_mirror = mirrors::staying(&mirrored).next().is_some();
+                    return Ok(DrainOutcome::Nothing { node: Box::new(node), keeps_mirror });
                 }
                 if names != said {
                     ui.say(&format!("still on {name}: {names}"))?;
