@@ -387,6 +387,7 @@ pub const AREAS: &[(&[&str], &[Scenario])] = &[
             "src/fsm/mirror/",
             "src/fsm/apply/mirrors.rs",
             "src/fsm/apply/mirror_changes.rs",
+            "src/fsm/apply/mirror_switches.rs",
             "src/control/leader/mirrors.rs",
             "src/control/leader/mirrors/",
             "src/drivers/volumes/persistent/mirror.rs",

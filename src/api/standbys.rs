@@ -41,7 +41,7 @@ pub(crate) const STANDBY_UNUSABLE: Advice = Advice::mend(
 );
 
 pub(crate) const DATA_DIVERGED: Advice = Advice::mend(
-    "the directory has the writes that a failover has lost, or the last copy of a lost node's volume, as `data` or as the ext4 image `data.img`",
+    "the directory has the writes that a failover has lost, the last copy of a lost node's volume, or the mirror's copy from before a move, as `data` or as the ext4 image `data.img`",
     "copy any data that you need, then delete the directory",
 );
 

@@ -57,14 +57,17 @@ fn obstacle(view: &View<'_>, transfer: &stored::Transfer) -> Option<String> {
             .filter(|_| transfer.standby.is_some() && transfer.from().is_some())?;
         view.cluster.standby(&id)?.failure.clone().filter(|_| transfer.state == State::Copying)
     };
-    let mirror_problem = || {
+    let mirror_state = || {
         let id = transfer.volume_ids().next().filter(|_| transfer.is_switch)?;
-        crate::mirrors::status(view, &id)?.problem
+        let status = crate::mirrors::status(view, &id)?;
+        status
+            .problem
+            .or_else(|| Some(format!("the mirror on {} is {}% copied", status.node?, status.copied_percent?)))
     };
     down.map(|node| format!("{} is down", view.node_name(node)))
         .or_else(|| Some(format!("the task {} uses the volume", task()?.id)))
         .or_else(sync_failure)
-        .or_else(mirror_problem)
+        .or_else(mirror_state)
 }
 
 /// The services that aren't healthy again yet. If there are none, the milliseconds for which any was away.

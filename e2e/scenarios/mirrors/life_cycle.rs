@@ -117,7 +117,15 @@ fn switches_and_leaves_a_drained_node(shop: &mut Shop, roles: Roles) -> Result<(
         "the other two have the mirror",
         moved,
     )?;
-    mill.ok(&["resume", &drained]).map(drop)
+    mill.ok(&["resume", &drained])?;
+
+    mill.ok(&["volume", "move", VOLUME, &drained])?;
+    let back = shop.recover()?;
+    expect(
+        (back.primary, back.secondary) == (switched.primary, moved.primary),
+        "the old node keeps its copy",
+        back,
+    )
 }
 
 fn has_no_mirror(shop: &Shop) -> Result<(), Failed> {

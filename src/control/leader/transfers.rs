@@ -229,7 +229,8 @@ fn next_step(
         TransferState::Paused { .. } if is_away => Some(TransferStep::Resume),
         TransferState::Copying if transfer.is_switch => {
             let mirror = transfer.volume_ids().find_map(|id| cluster.mirror_of(&id))?;
-            (mirror.is_in_sync() && !is_away).then_some(TransferStep::Copied(Bytes(0)))
+            let has_copy = mirror.is_in_sync() && mirror.pair.secondary == Some(transfer.to);
+            (has_copy && !is_away).then_some(TransferStep::Copied(Bytes(0)))
         }
         // The node completes a move, after the last changes.
         TransferState::Paused { at } => (transfer.from().is_none()

@@ -16,7 +16,7 @@ use crate::mirror::{
 };
 use crate::presence::Presence;
 use crate::rejected::{DataRefusal, Rejected};
-use crate::transfer::{Leftover, LeftoverKind, Transfer, TransferKind, TransferState};
+use crate::transfer::{Leftover, LeftoverKind, Transfer, TransferState};
 use crate::volume::Volume;
 
 impl Cluster {
@@ -58,70 +58,21 @@ impl Cluster {
         Ok(CommandOutput::Plain)
     }
 
-    /// Returns true if a new transfer only has to change the roles in a mirror. Refuses one that would overwrite its copy.
-    pub(super) fn is_switch(&self, transfer: &Transfer) -> Result<bool, DataRefusal> {
-        let found = transfer.volume_ids().find_map(|id| Some((self.mirror_of(&id)?, id)));
-        let Some((mirror, id)) = found.filter(|_| transfer.makes_copies()) else { return Ok(false) };
-        let is_unchanged = |(id, size): (VolumeId, &Option<Bytes>)| {
-            self.volumes.get(&id).is_some_and(|volume| volume.size == *size)
-        };
-        let former = mirror.former.map(|copy| copy.node);
-        let has_copy = mirror.pair.secondary == Some(transfer.to);
-        let has_usable_copy =
-            has_copy && mirror.is_in_sync() || mirror.old_copy().is_some_and(|copy| copy.node == transfer.to);
-        let fits = transfer.volumes.keys().eq(mirror.volumes.keys())
-            && transfer.volume_ids().zip(transfer.volumes.values()).all(is_unchanged);
-        let is_lost = |volume: &Volume| volume.is_missing() || !self.nodes.contains_key(&volume.node);
-        let is_only_copy = mirror.has_usable_copy() && self.volumes.get(&id).is_some_and(is_lost);
-        match transfer.kind {
-            TransferKind::Move { .. } if fits && has_copy => Ok(true),
-            TransferKind::Failover { from } if fits && from == mirror.pair.primary && has_usable_copy => {
-                Ok(true)
-            }
-            _ if is_only_copy => Err(DataRefusal::OnlyMirror(id)),
-            _ if [mirror.pair.secondary, mirror.plan.secondary, former].contains(&Some(transfer.to)) => {
-                Err(DataRefusal::MirrorInTheWay(id))
-            }
-            _ => Ok(false),
-        }
-    }
-
-    /// Makes another node's copies the volumes at a person's request. The primary and the secondary may have newer writes, so their
-    /// data is set aside.
-    pub(super) fn force_promotion(&mut self, transfer: Transfer) -> Result<(), Rejected> {
-        let mirror = transfer.volume_ids().find_map(|id| self.mirror_of(&id).cloned());
-        let mut mirror = mirror.ok_or(DataRefusal::Overtaken)?;
-        for id in mirror.volume_ids() {
-            let nodes = [mirror.pair.primary].into_iter().chain(mirror.pair.secondary);
-            for node in nodes.filter(|node| *node != transfer.to) {
-                self.leave_copy(id.clone(), node, LeftoverKind::Diverged);
-            }
-        }
-        mirror.former.take_if(|copy| copy.node == transfer.to);
-        self.drop_former_copy(&mut mirror);
-        mirror.pair = Pair {
-            primary: transfer.to,
-            primary_epoch: MirrorEpoch::default(),
-            ..mirror.pair.without_secondary()
-        };
-        mirror.copy_complete_at = None;
-        self.follow_primary(&mut mirror)?;
-
-        let state = TransferState::Done { paused_at: Some(self.time), at: self.time };
-        self.put_transfer(Transfer { state, ..transfer });
-        self.put_mirror(mirror);
-        Ok(())
-    }
-
     /// Takes a volume out of its mirror, because its data is replaced or given up.
     pub(super) fn unmirror(&mut self, id: &VolumeId) {
+        self.unmirror_keeping(id, false);
+    }
+
+    /// With `keeps_copy`, a usable second copy is set aside, and not removed.
+    pub(super) fn unmirror_keeping(&mut self, id: &VolumeId, keeps_copy: bool) {
         let Some(mut mirror) = self.mirror_of(id).cloned() else { return };
         mirror.plan.volumes.remove(&id.name);
         if mirror.volumes.remove(&id.name).is_some() {
             let is_lost = |volume: &Volume| volume.is_missing() || !self.nodes.contains_key(&volume.node);
             // The last copy stays even if it was being overwritten. It may be complete, or a person may salvage it.
-            let is_needed =
-                mirror.pair.phase == MirrorPhase::Ahead || self.volumes.get(id).is_some_and(is_lost);
+            let is_needed = mirror.pair.phase == MirrorPhase::Ahead
+                || self.volumes.get(id).is_some_and(is_lost)
+                || keeps_copy && mirror.has_usable_copy();
             let kind = if is_needed { LeftoverKind::Diverged } else { LeftoverKind::Copy };
             for node in mirror.pair.secondary.into_iter().chain(mirror.former.map(|copy| copy.node)) {
                 self.leave_copy(id.clone(), node, kind);
@@ -228,7 +179,7 @@ impl Cluster {
         }
         // The users of a switch run again until the secondary has caught up.
         if let Some(switch) = self.switch_of(&mirror).filter(|_| !mirror.is_in_sync()).cloned() {
-            let state = if mirror.pair.secondary == Some(switch.to) {
+            let state = if [mirror.pair.secondary, mirror.plan.secondary].contains(&Some(switch.to)) {
                 TransferState::Copying
             } else {
                 TransferState::Failed { reason: "the mirror has left that node".to_owned(), at: self.time }
@@ -295,14 +246,14 @@ impl Cluster {
         self.note_new_secondary(mirror);
     }
 
-    fn drop_former_copy(&mut self, mirror: &mut Mirror) {
+    pub(super) fn drop_former_copy(&mut self, mirror: &mut Mirror) {
         if let Some(copy) = mirror.former.take() {
             mirror.volume_ids().for_each(|id| self.leave_copy(id, copy.node, LeftoverKind::Copy));
         }
     }
 
     /// Gives the volumes to the new primary, and counts their users on the old one as ended.
-    fn follow_primary(&mut self, mirror: &mut Mirror) -> Result<(), Rejected> {
+    pub(super) fn follow_primary(&mut self, mirror: &mut Mirror) -> Result<(), Rejected> {
         let node = mirror.pair.primary;
         let node_name = self.name_of(node)?;
         let ids: Vec<VolumeId> = mirror.volume_ids().collect();
@@ -311,7 +262,8 @@ impl Cluster {
             let paused_at = if let TransferState::Paused { at } = transfer.state { at } else { at };
             let done = TransferState::Done { paused_at: Some(paused_at), at };
             let is_concerned = transfer.makes_copies() && ids.iter().any(|id| transfer.has(id));
-            is_concerned.then_some(if transfer.is_switch { done } else { TransferState::Cancelled { at } })
+            let is_done = transfer.is_switch && transfer.to == node;
+            is_concerned.then_some(if is_done { done } else { TransferState::Cancelled { at } })
         });
 
         self.discard_new_neighbours(mirror)?;

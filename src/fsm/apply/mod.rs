@@ -17,6 +17,7 @@ mod join_uses;
 mod keys;
 mod maintenance;
 mod mirror_changes;
+mod mirror_switches;
 mod mirrors;
 mod nodes;
 mod origins;

@@ -6,7 +6,7 @@ use crate::alloc::{Alloc, StopReason};
 use crate::cluster::Cluster;
 use crate::command::{ApplyResult, CommandOutput, DataCommand};
 use crate::invariants::ChangedState;
-use crate::level::{LOCAL_MOVES, PRESENCE};
+use crate::level::{LOCAL_MOVES, MIRROR_CHANGES, PRESENCE};
 use crate::presence::Presence;
 use crate::rejected::{DataRefusal, Rejected};
 use crate::transfer::{Leftover, LeftoverKind, Transfer, TransferKind, TransferState, TransferStep};
@@ -78,6 +78,9 @@ impl Cluster {
             self.check_no_transfer(&id)?;
             self.check_directory_transfer(&id, &transfer)?;
             self.check_replaceable(&id, &transfer)?;
+        }
+        if transfer.is_switch {
+            self.prepare_switch(&transfer);
         }
         self.transfers.insert(transfer.id, Transfer { state: TransferState::Copying, ..transfer });
         Ok(CommandOutput::Plain)
@@ -223,7 +226,8 @@ impl Cluster {
         id: VolumeId,
         size: Option<Bytes>,
     ) -> Result<(), Rejected> {
-        self.unmirror(&id);
+        // The moved data has one copy until its new mirror is in sync. Restored data also has its source.
+        self.unmirror_keeping(&id, self.level >= MIRROR_CHANGES && transfer.from().is_some());
         let mut new = Volume {
             copied_at: Some(transfer.stamp()),
             presence: self.recordable(Presence::Present),

@@ -10,8 +10,8 @@
 //! - **A replaced secondary keeps its copy** until its successor is in sync.
 //! - **The leader only plans.** The primary applies the plan when it next continues alone, because only it knows that its own copy
 //!   is complete.
-//! - **A planned switch is a [`Transfer`] that copies nothing.** Its users are stopped as for a move, and then the secondary takes
-//!   over as after a failure.
+//! - **A planned switch is a [`Transfer`] that copies nothing.** Its target first becomes the secondary, if it isn't. Its users
+//!   are stopped as for a move, and then the secondary takes over as after a failure.
 
 mod growth;
 mod pair;

@@ -1,9 +1,34 @@
-//! Describes the mirrors that are left on a drained node.
+//! Describes the mirrors that are left on a drained node, and waits for those that have left it.
 
+use std::time::Duration;
+
+use mill_api::Api;
 use mill_api::volumes::Volume;
-use mill_model::NodeName;
+use mill_model::{NodeName, VolumeId};
 
-use crate::volumes::mirrors::describe;
+use crate::error::CliError;
+use crate::ui::Ui;
+use crate::volumes::mirrors::{STALLED_AFTER, describe, wait_or_warn};
+
+/// Lists the mirrored volumes of a node. An error must not prevent the drain.
+pub(super) async fn primaries_on(api: &Api, node: &NodeName) -> Vec<VolumeId> {
+    let volumes = api.volumes().await.unwrap_or_default();
+    volumes.iter().filter(|it| it.node == *node && it.mirror.is_some()).map(Volume::id).collect()
+}
+
+/// A volume that couldn't switch was copied, and gets a new mirror. Without `may_wait`, this only warns of that.
+pub(super) async fn wait_for_moved(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    ids: &[VolumeId],
+    may_wait: bool,
+) -> Result<(), CliError> {
+    if ids.is_empty() {
+        return Ok(());
+    }
+    let stalled_after = if may_wait { STALLED_AFTER } else { Duration::ZERO };
+    wait_or_warn(ui, api, stalled_after, |volume| ids.contains(&volume.id())).await
+}
 
 /// Returns true if a node has a volume's second copy, or the one that this replaces.
 pub(super) fn is_on(volume: &Volume, node: &NodeName) -> bool {

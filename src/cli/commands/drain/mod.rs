@@ -117,6 +117,7 @@ pub(crate) struct LeaveArgs {
 pub(crate) async fn drain(ui: &mut Ui<'_>, api: &Api, args: &DrainArgs) -> Result<(), CliError> {
     let begun = Instant::now();
     let services = replacements::healthy_on(api, &args.node).await?;
+    let mirrored = mirrors::primaries_on(api, &args.node).await;
     let node = api.drain_node(&args.node).await?;
     if args.detach {
         return tell(ui, &node, "is draining");
@@ -125,6 +126,7 @@ pub(crate) async fn drain(ui: &mut Ui<'_>, api: &Api, args: &DrainArgs) -> Resul
         DrainOutcome::Nothing { node, keeps_mirror } => {
             let time_left = args.deadline.map(|deadline| deadline.saturating_sub(begun.elapsed()));
             replacements::wait(ui, api, services, time_left).await?;
+            mirrors::wait_for_moved(ui, api, &mirrored, args.deadline.is_none()).await?;
             tell(ui, &node, if keeps_mirror { "is drained, but still has a mirror" } else { "is empty" })
         }
         DrainOutcome::Some => Err(CliError::new(Exit::Failed, format!("{} isn't empty yet", args.node))

@@ -389,6 +389,44 @@ fn switch_lets_the_service_run_again_while_the_mirror_catches_up() {
 }
 
 #[test]
+fn move_to_a_third_node_keeps_a_second_copy_all_the_time() {
+    let kind = || TransferKind::Move { from: NodeId(1), is_for_drain: false };
+    let mut world = in_sync();
+    let switch = begin(&mut world, 3, kind()).unwrap();
+    rest(&mut world);
+    assert_eq!(world.cluster.transfers[&switch].state, TransferState::Copying);
+    step(&mut world, 1, MirrorStep::ContinueAlone);
+    assert_eq!(mirror(&world).old_copy().map(|copy| copy.node), Some(NodeId(2)));
+    step(&mut world, 3, MirrorStep::Ready);
+    step(&mut world, 1, MirrorStep::Start);
+    step(&mut world, 1, MirrorStep::InSync);
+    step(&mut world, 3, MirrorStep::Promote);
+    assert!(matches!(world.cluster.transfers[&switch].state, TransferState::Done { .. }));
+    assert_eq!((world.spread("shop/a"), roles(&world)), ([(3, 1)].into(), (3, Some(1))));
+
+    let mut world = in_sync();
+    let switch = begin(&mut world, 3, kind()).unwrap();
+    step(&mut world, 2, MirrorStep::Promote);
+    assert!(matches!(world.cluster.transfers[&switch].state, TransferState::Cancelled { .. }));
+}
+
+#[test]
+fn move_to_a_node_without_drbd_sets_the_second_copy_aside() {
+    let mut world = in_sync();
+    let mut facts = world.cluster.nodes[&NodeId(3)].facts.clone();
+    facts.offer.mirrors = false;
+    world.apply(Command::RegisterNode(facts)).unwrap();
+    let id = begin(&mut world, 3, TransferKind::Move { from: NodeId(1), is_for_drain: false }).unwrap();
+    world.apply(DataCommand::AdvanceTransfer(id, TransferStep::Copied(Bytes(1))).into()).unwrap();
+    rest(&mut world);
+
+    let TransferState::Paused { at } = world.cluster.transfers[&id].state else { panic!("it isn't paused") };
+    let complete = TransferStep::Complete { paused_at: Some(at), bytes: Bytes(1) };
+    world.apply(DataCommand::AdvanceTransfer(id, complete).into()).unwrap();
+    assert_eq!(leftovers(&world), [(1, LeftoverKind::Copy), (2, LeftoverKind::Diverged)].repeat(2));
+}
+
+#[test]
 fn restore_takes_the_volumes_out_of_their_mirror() {
     let mut world = in_sync();
     let restore = begin(&mut world, 1, TransferKind::Restore { backup: "ab".to_owned() }).unwrap();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use mill_control::leader::availability::requirements;
 use mill_control::leader::mirrors::switch_target;
-use mill_control::leader::transfers::{group_of, new_transfer};
+use mill_control::leader::transfers::{choose_node, group_of, new_transfer, pass_over};
 use mill_control::leader::{DownNodes, forecast};
 use mill_drivers::disk::Crash;
 use mill_fsm::transfer::TransferKind;
@@ -38,6 +38,8 @@ pub(crate) enum Operation {
     Resize,
     Restore,
     Switch,
+    /// Moves the volumes to a node that has no copy.
+    MoveAway,
     Drain,
     Reboot,
 }
@@ -62,6 +64,7 @@ pub(super) enum Step {
     BackUp,
     Restore,
     Switch,
+    MoveAway,
     Drain(NodeId),
     DrainForReboot(NodeId),
     Reboot(NodeId),
@@ -84,6 +87,7 @@ impl Operation {
         Self::Resize,
         Self::Restore,
         Self::Switch,
+        Self::MoveAway,
         Self::Drain,
         Self::Reboot,
     ];
@@ -170,7 +174,7 @@ impl World {
                 tasks.and_then(|mut tasks| tasks.pop()).map(|spec| self.spawn(id.project, spec))
             }
             Step::BackUp => Some(DataCommand::RequestBackup(id).into()),
-            Step::Restore | Step::Switch => self.transfer(cluster, step)?,
+            Step::Restore | Step::Switch | Step::MoveAway => self.transfer(cluster, step)?,
             Step::Drain(node) | Step::DrainForReboot(node) => {
                 self.allow_for_node(cluster, node)?;
                 let full = Command::DrainNode { node, drains: true };
@@ -216,6 +220,13 @@ impl World {
         let (to, kind, exception) = if step == Step::Switch {
             let Some(to) = switch_target(cluster, &DownNodes::new(), &id) else { return Ok(None) };
             (to, TransferKind::Move { from: volume.node, is_for_drain: false }, Exception::Switch)
+        } else if step == Step::MoveAway {
+            let has_copy = |node| cluster.mirror_of(&id).is_none_or(|mirror| mirror.pair.has(node));
+            let veto = |node| pass_over(has_copy(node));
+            let Ok(to) = choose_node(cluster, &DownNodes::new(), (&id.project, &volumes), veto) else {
+                return Ok(None);
+            };
+            (to, TransferKind::Move { from: volume.node, is_for_drain: false }, Exception::Maintenance)
         } else {
             let Some(backup) = volume.backups.last.as_ref().map(|it| it.id.clone()) else { return Ok(None) };
             let saved = self.volumes.backups.get(&backup).map(|it| &it.volumes);
@@ -300,6 +311,7 @@ fn steps_of(operation: Operation, node: NodeId, secondary: NodeId) -> Vec<Step> 
         }
         Operation::Restore => vec![Step::BackUp, Step::Restore],
         Operation::Switch => vec![Step::Switch],
+        Operation::MoveAway => vec![Step::MoveAway],
         Operation::Drain => vec![Step::Drain(node), Step::Resume(node)],
         Operation::Reboot => vec![Step::DrainForReboot(node), Step::Reboot(node), Step::Resume(node)],
     }

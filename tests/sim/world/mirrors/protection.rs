@@ -28,7 +28,7 @@ pub(super) struct Protection {
 pub(super) enum Exception {
     Fault,
     GrowthWithoutRoom,
-    /// A node of the mirror is drained or rebooted. Its copy must stay until there is another.
+    /// A node of the mirror is drained, rebooted or replaced by a move. Its copy must stay until there is another.
     Maintenance,
     /// Any node reboots. The mirrors stay in sync, but another failure may take the quorum.
     MissingVoter,
