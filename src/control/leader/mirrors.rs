@@ -3,10 +3,11 @@
 mod plan;
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use mill_fsm::mirror::Mirror;
 use mill_fsm::{Cluster, Project};
-use mill_model::{NodeId, ProjectName, VolumeId};
+use mill_model::{NodeId, ProjectName, Timestamp, VolumeId};
 use mill_scheduler::NodeMismatch;
 
 use self::plan::Planner;
@@ -18,6 +19,16 @@ use super::{Decision, DownNodes, LeaderInput, mirror_room};
 
 /// The reason for which a node can't have a mirror.
 pub const LACKS_DRBD: &str = "its kernel lacks DRBD or device-mapper";
+
+/// Time for which a mirror waits for a secondary that is down or can't work. It covers a reboot. Another node needs a full copy.
+const REPLACE_AFTER: Duration = Duration::from_secs(3 * 60);
+
+/// Returns the time at which a node is given up as a mirror's secondary. `None` if it works, or isn't the secondary.
+pub(super) fn replacement_time(mirror: &Mirror, node: NodeId, idle: &DownNodes) -> Option<Timestamp> {
+    let is_troubled = idle.contains(&node) || mirror.secondary_report.trouble.is_some();
+    let is_failing = is_troubled && !mirror.is_in_sync() && mirror.pair.secondary == Some(node);
+    is_failing.then(|| mirror.unprotected_since.after(REPLACE_AFTER))
+}
 
 /// Returns a node for the second copy of some volumes among those that `is_candidate` accepts, or each node's reason.
 pub fn choose_secondary(

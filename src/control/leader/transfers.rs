@@ -20,7 +20,7 @@ use mill_model::{
 use mill_scheduler::{CandidateNodes, NodeView, Request, Unplaceable};
 
 use super::fetches::want;
-use super::mirrors::switch_target;
+use super::mirrors::{replacement_time, switch_target};
 use super::placement::{DownNodes, coming_spec, drains_volumes, views_without};
 use super::{Decision, LeaderInput, MirrorRoom, disks, mirror_room};
 use crate::prefetch::PrefetchState;
@@ -229,6 +229,16 @@ fn next_step(
         TransferState::Paused { .. } if is_away => Some(TransferStep::Resume),
         TransferState::Copying if transfer.is_switch => {
             let mirror = transfer.volume_ids().find_map(|id| cluster.mirror_of(&id))?;
+            match replacement_time(mirror, transfer.to, idle) {
+                Some(at) if facts.now < at => decision.wake_at(at),
+                Some(_) => {
+                    let trouble = mirror.secondary_report.trouble.clone();
+                    return Some(TransferStep::Fail(
+                        trouble.unwrap_or_else(|| "the new node is down".to_owned()),
+                    ));
+                }
+                None => {}
+            }
             let has_copy = mirror.is_in_sync() && mirror.pair.secondary == Some(transfer.to);
             (has_copy && !is_away).then_some(TransferStep::Copied(Bytes(0)))
         }

@@ -38,7 +38,9 @@ impl Cluster {
                 }
             }
             MirrorCommand::Grow(id, size) => {
-                self.check_no_transfer(&id)?;
+                if self.is_growth_blocked(&id) {
+                    return Err(DataRefusal::InTransfer(id).into());
+                }
                 let volume = self.volumes.get_mut(&id).filter(|it| it.size.is_some_and(|old| old < size));
                 volume.ok_or(DataRefusal::Overtaken)?.size = Some(size);
             }

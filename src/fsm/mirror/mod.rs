@@ -29,7 +29,7 @@ pub use required::{keeps_anonymous_volume, mirrored_by, required_users};
 
 use crate::cluster::Cluster;
 use crate::level::MIRROR_CHANGES;
-use crate::transfer::Transfer;
+use crate::transfer::{Transfer, TransferState};
 use crate::volume::Volume;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -291,6 +291,12 @@ impl Cluster {
     pub fn give_up_primary(&self, mirror: &Mirror) -> Option<MirrorCommand> {
         let is_due = self.level >= MIRROR_CHANGES && mirror.is_in_sync() && !mirror.is_primary_given_up;
         is_due.then_some(MirrorCommand::GiveUp { id: mirror.id, epoch: mirror.pair.epoch })
+    }
+
+    /// Returns true if a transfer depends on a volume's size. A switch may wait hours for its mirror, and doesn't.
+    pub fn is_growth_blocked(&self, id: &VolumeId) -> bool {
+        let is_waiting = |it: &Transfer| it.is_switch && it.state == TransferState::Copying;
+        self.transfer_of(id).is_some_and(|transfer| self.level < MIRROR_CHANGES || !is_waiting(transfer))
     }
 
     /// Returns the transfer that makes a mirror's secondary its primary.

@@ -153,6 +153,6 @@ fn growth(context: &Context<'_>, found: &VolumeUse) -> Option<Command> {
         && found.size >= Some(size)
         && wanted > size
         && cluster.mirror_of(&found.volume).is_none_or(|it| cluster.coming_size(it, &found.volume).is_none())
-        && cluster.transfer_of(&found.volume).is_none();
+        && !cluster.is_growth_blocked(&found.volume);
     is_due.then(|| MirrorCommand::Grow(found.volume.clone(), wanted).into())
 }

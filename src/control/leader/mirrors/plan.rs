@@ -12,13 +12,10 @@ use mill_model::mirror::MirrorKey;
 use mill_model::names::VolumeName;
 use mill_model::{NodeId, ProjectName, ServiceSpec, VolumeId};
 
-use super::choose_secondary;
+use super::{choose_secondary, replacement_time};
 use crate::leader::placement::drains_volumes;
 use crate::leader::transfers::VolumeGroup;
 use crate::leader::{Decision, DownNodes, LeaderInput};
-
-/// Time for which a mirror waits for a secondary that is down or can't work. It covers a reboot. Another node needs a full copy.
-const REPLACE_AFTER: Duration = Duration::from_secs(3 * 60);
 
 /// Time for which a new volume's service waits for a mirror that reports no trouble. Its first copy takes some seconds.
 const FIRST_COPY_WITHIN: Duration = Duration::from_secs(60);
@@ -41,11 +38,11 @@ impl<'a> Planner<'a> {
 
         self.release_troubled();
         let mut joining = self.joining_volumes(needed.as_ref());
-        if let Some(needed) = &needed {
-            for mirror in self.mirrors() {
-                if !self.decision.takes_resources() {
-                    self.revise(mirror, needed, &mut joining);
-                }
+        for mirror in self.mirrors() {
+            match &needed {
+                _ if self.decision.takes_resources() => {}
+                Some(needed) => self.revise(mirror, needed, &mut joining),
+                None => self.replace_failed(mirror),
             }
         }
         // A secondary is chosen by its free resources. The next decision follows as soon as this one is applied.
@@ -203,18 +200,8 @@ impl<'a> Planner<'a> {
         let Self { facts, idle, .. } = *self;
         let Some(present) = mirror.plan.secondary else { return self.choose(volumes, |_| true) };
 
-        // Volumes that fail over together need the same node, so each of their mirrors must work there.
-        let together = self
-            .mirrors()
-            .filter(|it| it.id == mirror.id || are_tied(facts.cluster, it, &mirror.plan.volumes));
-        let failing = together.filter(|it| {
-            let is_troubled = idle.contains(&present) || it.secondary_report.trouble.is_some();
-            is_troubled && !it.is_in_sync() && it.pair.secondary == Some(present)
-        });
-        match failing.map(|it| it.unprotected_since.after(REPLACE_AFTER)).min() {
-            Some(replace_at) if facts.now < replace_at => self.decision.wake_at(replace_at),
-            Some(_) => return Some(self.choose_next(volumes, present).unwrap_or(present)),
-            None => {}
+        if let Some(next) = self.successor_of_failed(mirror, volumes) {
+            return Some(next);
         }
 
         let is_working =
@@ -225,6 +212,34 @@ impl<'a> Planner<'a> {
             return Some(present);
         }
         Some(self.choose(volumes, |node| node != present).unwrap_or(present))
+    }
+
+    /// While the project changes, only a secondary that has failed is replaced. A deploy may stay open for days.
+    fn replace_failed(&mut self, mirror: &Mirror) {
+        let is_in_transfer = mirror.volume_ids().any(|id| self.facts.cluster.transfer_of(&id).is_some());
+        if !is_in_transfer
+            && let Some(next) = self.successor_of_failed(mirror, &group(&mirror.plan.volumes))
+            && mirror.plan.secondary != Some(next)
+        {
+            let plan = MirrorPlan { secondary: Some(next), ..mirror.plan.clone() };
+            self.decision.commands.push(MirrorCommand::Plan(mirror.id, plan).into());
+        }
+    }
+
+    /// Returns `None` unless the planned secondary has failed for long. It stays if no other node fits.
+    fn successor_of_failed(&mut self, mirror: &Mirror, volumes: &VolumeGroup) -> Option<NodeId> {
+        let Self { facts, idle, .. } = *self;
+        let present = mirror.plan.secondary?;
+        // Volumes that fail over together need the same node, so each of their mirrors must work there.
+        let together = self
+            .mirrors()
+            .filter(|it| it.id == mirror.id || are_tied(facts.cluster, it, &mirror.plan.volumes));
+        let replace_at = together.filter_map(|it| replacement_time(it, present, idle)).min()?;
+        if facts.now < replace_at {
+            self.decision.wake_at(replace_at);
+            return None;
+        }
+        Some(self.choose_next(volumes, present).unwrap_or(present))
     }
 
     /// Takes the nodes in turn. The leader doesn't know their free disk space, and would alternate between two that are full.

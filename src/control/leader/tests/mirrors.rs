@@ -427,6 +427,24 @@ fn move_to_a_node_without_drbd_sets_the_second_copy_aside() {
 }
 
 #[test]
+fn dead_secondary_is_replaced_despite_a_switch_to_it_and_an_open_deploy() {
+    let mut world = in_sync();
+    let switch = begin(&mut world, 2, TransferKind::Move { from: NodeId(1), is_for_drain: false }).unwrap();
+    world.down.insert(NodeId(2));
+    step(&mut world, 1, MirrorStep::ContinueAlone);
+    world.apply(MirrorCommand::Grow(ids()[0].clone(), Bytes(MIRROR_SIZE_MIN.0 * 2)).into()).unwrap();
+    world.pass(Duration::from_secs(200));
+    world.decide();
+    assert!(matches!(world.cluster.transfers[&switch].state, TransferState::Failed { .. }));
+
+    let services = vec![database(Availability::High), service("web", "web", 1, &[])];
+    let deploy = world.begin(&project("shop", services, vec![]), DeployKind::Deploy);
+    while world.decide() {}
+    assert!(world.deploy(deploy).is_active());
+    assert_eq!(mirror(&world).plan.secondary, Some(NodeId(3)));
+}
+
+#[test]
 fn restore_takes_the_volumes_out_of_their_mirror() {
     let mut world = in_sync();
     let restore = begin(&mut world, 1, TransferKind::Restore { backup: "ab".to_owned() }).unwrap();
