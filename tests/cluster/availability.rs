@@ -163,8 +163,8 @@ fn volumes_without_a_size_get_one_with_a_single_restart() {
     run_test(async || {
         let nodes = nodes_with_drbd().await;
         let root = Client::on_node(&nodes[0]);
-        let services = "services: {db: {image: registry.test/db:v1, volumes: ['data:/data', 'wal:/wal']}}
-volumes: {data: {}, wal: {}}";
+        let services = "services: {db: {image: registry.test/db:v1, volumes: ['data:/data', '/wal']}}
+volumes: {data: {}}";
         root.write("compose.yaml", services);
         root.expect("up", Exit::Ok).await;
         let home = host_of(&nodes, "db").await;

@@ -27,7 +27,10 @@ pub(crate) async fn wait(
     wait_or_warn(ui, api, stalled_after, |volume| volume.project == spec.name).await?;
 
     // A volume that got its size has restarted its services.
-    let restarted =
-        readiness::services_of(spec, |it| is_first && it.container.persistent_volumes().next().is_some());
+    let has_volume = |it: &ServiceSpec| {
+        it.container.persistent_volumes().next().is_some()
+            || !it.container.options.anonymous_volumes.is_empty()
+    };
+    let restarted = readiness::services_of(spec, |it| is_first && has_volume(it));
     readiness::wait(ui, api, &restarted, Patience::default()).await
 }

@@ -5,11 +5,11 @@ use mill_api::volumes::Volume;
 use mill_api::{ApiError, Code};
 use mill_fsm::Cluster;
 use mill_fsm::level::MIRROR_CHANGES;
-use mill_fsm::mirror::mirrored_by;
+use mill_fsm::mirror::{keeps_anonymous_volume, mirrored_by, required_users};
 use mill_model::limits::{MIRROR_PORTS, MIRROR_SIZE_MIN};
 use mill_model::mirror::automatic_size;
 use mill_model::names::VolumeName;
-use mill_model::{Bytes, ProjectSpec, VolumeId, WorkloadName};
+use mill_model::{Bytes, ProjectSpec, VolumeId, Workload, WorkloadName};
 use mill_views::plan::Notes;
 
 use super::volume_sizes::{Rooms, rooms};
@@ -18,6 +18,13 @@ use crate::resources::top::human;
 use crate::resources::volumes;
 use crate::server::Server;
 
+/// A volume that needs a mirror, with one of its users and the size in that one's config.
+struct Required<'a> {
+    id: VolumeId,
+    user: &'a WorkloadName,
+    size: Option<Bytes>,
+}
+
 pub(super) async fn check(
     server: &Server,
     caller: &Caller,
@@ -25,23 +32,13 @@ pub(super) async fn check(
     notes: &mut Notes,
 ) -> Result<(), ApiError> {
     let cluster = server.cluster();
-    let mirrored = mirrored_by(target);
-    let mut users = target.volume_users();
-    let first_warning = users.find_map(|user| {
-        let ids = user.container.persistent_volumes().map(|mount| VolumeId::new(&target.name, &mount.name));
-        let warning = ids.filter(|id| mirrored.contains(id)).find_map(|id| single_copy(&cluster, &id))?;
-        Some((user.name, warning))
-    });
+    let required = required_mirrors(&cluster, target);
+    let first_warning = required.iter().find_map(|it| Some((it.user, single_copy(&cluster, &it.id)?)));
     if let Some((user, warning)) = first_warning.or_else(|| mirrors_apart(&cluster, target)) {
         notes.entry(user.clone()).or_default().push(warning);
     }
 
-    let mut new: Vec<VolumeId> = vec![];
-    for id in mirrored {
-        if cluster.mirror_of(&id).is_none() && !new.contains(&id) {
-            new.push(id);
-        }
-    }
+    let new: Vec<&Required<'_>> = required.iter().filter(|it| cluster.mirror_of(&it.id).is_none()).collect();
     if new.is_empty() {
         return Ok(());
     }
@@ -51,11 +48,7 @@ pub(super) async fn check(
     let mut total = Bytes(0);
     let mut sizes = vec![];
     let mut last_user = None;
-    for id in &new {
-        let users = target.volume_users();
-        let mut mounts =
-            users.flat_map(|user| user.container.persistent_volumes().map(move |it| (user.name, it)));
-        let Some((user, mount)) = mounts.find(|(_, mount)| mount.name == id.name) else { continue };
+    for &Required { ref id, user, size: configured } in new.iter().copied() {
         if cluster.nodes.values().any(|node| node.mesh.is_none()) {
             notes.entry(user.clone()).or_default().push(unencrypted(id));
         }
@@ -67,8 +60,8 @@ pub(super) async fn check(
                 notes.entry(user.clone()).or_default().push(first_size(volume, size));
                 size
             }
-            Some(volume) => volume.size.max(mount.size().unwrap_or_default()),
-            None => mount.size().unwrap_or(MIRROR_SIZE_MIN),
+            Some(volume) => volume.size.max(configured.unwrap_or_default()),
+            None => configured.unwrap_or(MIRROR_SIZE_MIN),
         };
         total = Bytes(total.0.saturating_add(size.0));
         sizes.push((&id.name, size));
@@ -78,7 +71,34 @@ pub(super) async fn check(
         notes.entry(user.clone()).or_default().push(reservation(total));
     }
     check_present_secondaries(&cluster, target, &sizes, &rooms)?;
-    check_second_node(&cluster, target, new.iter().find_map(|id| known.get(id)), total, &rooms)
+    check_second_node(&cluster, target, new.iter().find_map(|it| known.get(&it.id)), total, &rooms)
+}
+
+/// Lists the named volumes of a config, and the anonymous ones that exist.
+fn required_mirrors<'a>(cluster: &Cluster, target: &'a ProjectSpec) -> Vec<Required<'a>> {
+    let mirrored = mirrored_by(target);
+    let mut required: Vec<Required<'a>> = vec![];
+    for user in target.volume_users() {
+        for mount in user.container.persistent_volumes() {
+            let id = VolumeId::new(&target.name, &mount.name);
+            if mirrored.contains(&id) && required.iter().all(|it| it.id != id) {
+                required.push(Required { id, user: user.name, size: mount.size() });
+            }
+        }
+    }
+
+    for service in required_users(target, keeps_anonymous_volume) {
+        let workload = Workload { project: target.name.clone(), name: service.name.clone() };
+        let slots = cluster.slots(&workload, &service.container);
+        let volumes = slots.first().into_iter().flat_map(|slot| &slot.volumes);
+        let kept = volumes.filter(|(path, _)| !service.is_disposable(path));
+        required.extend(kept.map(|(_, (id, _))| Required {
+            id: (*id).clone(),
+            user: &service.name,
+            size: None,
+        }));
+    }
+    required
 }
 
 /// Warns of a volume that can't fail over at the end of the deploy. A new one gets its mirror before its services start.
