@@ -83,7 +83,7 @@ const ACTIVITY_LOG: u16 = 23;
 /// `DRBD_MD_INDEX_FLEX_EXT`: the metadata has a device of its own, so the image stays plain ext4.
 const EXTERNAL: i32 = -2;
 
-const DISK_SETTINGS: [(u16, u32); 7] = [
+const DISK_SETTINGS: [(u16, u32); 8] = [
     // on-io-error detach
     (6, 2),
     // fencing resource-and-stonith: a primary that loses a complete peer freezes its I/O.
@@ -92,8 +92,10 @@ const DISK_SETTINGS: [(u16, u32); 7] = [
     (8, 100 << 10),
     // c-plan-ahead, in tenths of a second. With the default, a copy gains only 10 MiB/s in each second (`drbd_rs_controller`).
     (11, 5),
-    // c-fill-target, in sectors: 2 MiB of a copy are on their way.
-    (13, 4096),
+    // c-delay-target, in tenths of a second, and no c-fill-target: so much of a copy is on its way. A fixed amount would slow a
+    // fast copy down, or keep the application's writes waiting on a slow link.
+    (12, 2),
+    (13, 0),
     // c-max-rate, in KiB/s
     (14, 400 << 10),
     // c-min-rate, in KiB/s: the rate while the volume is busy. The default would take days.
