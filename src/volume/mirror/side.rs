@@ -124,6 +124,7 @@ impl Side {
             may_take_over,
             is_overdue: is_overdue || may_take_over && is_abandoned(context, mirror, &links),
         });
+        let action = unless_leftovers(context, mirror, states, action);
         self.misfit = misfit(context, mirror, seen);
         match action {
             // A marked volume can be mounted only through its mirror.
@@ -132,9 +133,6 @@ impl Side {
             }
             // Without a leader, a closed connection would stop the primary's writes for nothing.
             Action::Close if !seen.has_leader => self.catch_up(),
-            Action::Connect | Action::Resume if has_leftovers(context, mirror) => {
-                self.rest(context, mirror, states, Action::Wait)
-            }
             Action::Wait
                 if self.hang.is_hung()
                     && let Some(give_up) = cluster.give_up_primary(mirror) =>
@@ -396,10 +394,19 @@ fn is_abandoned(context: &Context<'_>, mirror: &Mirror, links: &[Link]) -> bool 
             || mirror.volume_ids().any(|id| cluster.volume_users(&id).any(|(user, _)| is_lost(user))))
 }
 
-/// A leftover may have the stamp of the new copy, which it would then remove.
-fn has_leftovers(context: &Context<'_>, mirror: &Mirror) -> bool {
-    mirror.pair.primary != context.node
-        && context.cluster.leftovers.iter().any(|it| it.node == context.node && mirror.has(&it.volume))
+/// A secondary connects only after its leftovers are gone, because they may have the stamp of the new copy. They can't be removed
+/// while they have a device.
+fn unless_leftovers(context: &Context<'_>, mirror: &Mirror, states: &[CopyState], action: Action) -> Action {
+    let is_waiting = matches!(action, Action::Connect | Action::Resume)
+        && mirror.pair.primary != context.node
+        && context.cluster.leftovers.iter().any(|it| it.node == context.node && mirror.has(&it.volume));
+    if !is_waiting {
+        action
+    } else if states.iter().any(|state| state.device.is_some()) {
+        Action::Stop
+    } else {
+        Action::Wait
+    }
 }
 
 fn report_change(context: &Context<'_>, mirror: &Mirror, report: MirrorReport) -> Option<Operation> {
