@@ -142,6 +142,11 @@ impl Procedure for Sizing {
     fn fail(&mut self, _: &Context<'_>, _: &OperationError) -> Recovery {
         Recovery::Backoff
     }
+
+    /// The volume is filling meanwhile.
+    fn backoff(&self, _: &Context<'_>, _: u32) -> Duration {
+        MEASUREMENT_INTERVAL
+    }
 }
 
 /// Returns `None` while an earlier enlargement isn't complete.

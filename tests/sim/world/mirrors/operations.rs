@@ -20,6 +20,9 @@ use crate::environment::user::begin;
 use crate::world::log::note;
 use crate::world::{SimResult, World, broken};
 
+/// A request that was sent to a former leader is repeated after 10 s. The cluster looks as if it were at rest meanwhile.
+const GROWTH_RESTS: u8 = 5;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Operation {
     Update,
@@ -57,8 +60,8 @@ pub(super) enum Step {
     RunTask,
     /// Fills [`DATA`] to this percentage.
     Fill(u64),
-    /// Fails unless [`DATA`] has free space again.
-    ExpectGrowth,
+    /// Fails unless [`DATA`] has free space again after so many further rests.
+    ExpectGrowth(u8),
     FillDisk(NodeId),
     FreeDisks,
     BackUp,
@@ -127,7 +130,7 @@ impl World {
         self.visit_any();
         match step {
             Step::Fill(percent) => self.fill(cluster, percent),
-            Step::ExpectGrowth => self.expect_growth(cluster),
+            Step::ExpectGrowth(rests) => self.expect_growth(cluster, rests),
             Step::FillDisk(node) => {
                 self.visit(node);
                 self.here.is_volume_disk_full = true;
@@ -181,7 +184,7 @@ impl World {
                 Some(if step == Step::Drain(node) { full } else { Command::DrainStateless(node) })
             }
             Step::Resume(node) => Some(Command::DrainNode { node, drains: false }),
-            Step::Fill(_) | Step::ExpectGrowth | Step::FillDisk(_) | Step::FreeDisks | Step::Reboot(_) => {
+            Step::Fill(_) | Step::ExpectGrowth(_) | Step::FillDisk(_) | Step::FreeDisks | Step::Reboot(_) => {
                 None
             }
         })
@@ -253,16 +256,17 @@ impl World {
         Ok(())
     }
 
-    fn expect_growth(&self, cluster: &Cluster) -> SimResult {
+    fn expect_growth(&mut self, cluster: &Cluster, rests: u8) -> SimResult {
         let id = data()?;
         let Some(volume) = cluster.volumes.get(&id) else { return broken(format!("{id} is gone")) };
         let has_room = self.machine(volume.node).is_some_and(|machine| !machine.is_volume_disk_full);
-        match self.volumes.usage.get(&(id, volume.stamp())) {
-            Some(usage) if has_room && usage.used.0 > usage.size.0 / 2 => {
-                broken(format!("{DATA} hasn't grown: {usage:?}"))
-            }
-            _ => Ok(()),
-        }
+        let usage = self.volumes.usage.get(&(id, volume.stamp()));
+        let Some(usage) = usage.filter(|it| has_room && it.used.0 > it.size.0 / 2) else { return Ok(()) };
+        let Some(rests) = rests.checked_sub(1) else {
+            return broken(format!("{DATA} hasn't grown: {usage:?}"));
+        };
+        self.operator()?.steps.push_front(Step::ExpectGrowth(rests));
+        Ok(())
     }
 
     /// The machine shuts down in order, and boots again.
@@ -299,13 +303,13 @@ fn steps_of(operation: Operation, node: NodeId, secondary: NodeId) -> Vec<Step> 
         Operation::RunTask => vec![Step::RunTask],
         Operation::StopAndStart => vec![Step::Run(RunAction::Stop), Step::Run(RunAction::Start)],
         Operation::RunWhileDown => vec![Step::Down, Step::RunTask, Step::Deploy],
-        Operation::Grow => vec![Step::Fill(75), Step::ExpectGrowth],
+        Operation::Grow => vec![Step::Fill(75), Step::ExpectGrowth(GROWTH_RESTS)],
         Operation::GrowWithoutRoom => {
             vec![
                 Step::FillDisk(secondary),
                 Step::Fill(75),
                 Step::Fill(90),
-                Step::ExpectGrowth,
+                Step::ExpectGrowth(GROWTH_RESTS),
                 Step::FreeDisks,
             ]
         }
