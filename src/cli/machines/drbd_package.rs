@@ -38,7 +38,7 @@ impl DrbdPackage {
         if has_consent {
             Ok(Self::Metapackage)
         } else if ui.asks.is_none() {
-            // A script may go on to deploy mirrors.
+            // A script may deploy mirrors next.
             ui.say(ONLY_THIS_KERNEL)?;
             Ok(Self::Modules)
         } else {

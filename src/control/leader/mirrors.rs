@@ -23,7 +23,7 @@ pub const LACKS_DRBD: &str = "its kernel lacks DRBD or device-mapper";
 /// Time for which a mirror waits for a secondary that is down or can't work. It covers a reboot. Another node needs a full copy.
 const REPLACE_AFTER: Duration = Duration::from_secs(3 * 60);
 
-/// Returns the time at which a node is given up as a mirror's secondary. `None` if it works, or isn't the secondary.
+/// Returns the time from which a mirror's secondary is replaced. `None` if it works, or isn't the secondary.
 pub(super) fn replacement_time(mirror: &Mirror, node: NodeId, idle: &DownNodes) -> Option<Timestamp> {
     let is_troubled = idle.contains(&node) || mirror.secondary_report.trouble.is_some();
     let is_failing = is_troubled && !mirror.is_in_sync() && mirror.pair.secondary == Some(node);
