@@ -175,6 +175,10 @@ impl World {
                 new.id, other.id, other.status.phase
             ));
         }
+        // A deposed leader that resumes after a stall decides from an old state, and can commit nothing.
+        if self.truth.as_ref().is_some_and(|(_, newest)| cluster.time < newest.time) {
+            return Ok(());
+        }
         let in_slot = |name: &Name, container: &Container| {
             container.is_running()
                 && !self.is_fenced(container)
