@@ -19,7 +19,7 @@ use crate::resources::volumes;
 use crate::server::Server;
 
 /// A volume that needs a mirror, with one of its users and the size in that one's config.
-struct Required<'a> {
+struct RequiredMirror<'a> {
     id: VolumeId,
     user: &'a WorkloadName,
     size: Option<Bytes>,
@@ -38,7 +38,8 @@ pub(super) async fn check(
         notes.entry(user.clone()).or_default().push(warning);
     }
 
-    let new: Vec<&Required<'_>> = required.iter().filter(|it| cluster.mirror_of(&it.id).is_none()).collect();
+    let new: Vec<&RequiredMirror<'_>> =
+        required.iter().filter(|it| cluster.mirror_of(&it.id).is_none()).collect();
     if new.is_empty() {
         return Ok(());
     }
@@ -48,7 +49,7 @@ pub(super) async fn check(
     let mut total = Bytes(0);
     let mut sizes = vec![];
     let mut last_user = None;
-    for &Required { ref id, user, size: configured } in new.iter().copied() {
+    for &RequiredMirror { ref id, user, size: configured } in new.iter().copied() {
         if cluster.nodes.values().any(|node| node.mesh.is_none()) {
             notes.entry(user.clone()).or_default().push(unencrypted(id));
         }
@@ -75,14 +76,14 @@ pub(super) async fn check(
 }
 
 /// Lists the named volumes of a config, and the anonymous ones that exist.
-fn required_mirrors<'a>(cluster: &Cluster, target: &'a ProjectSpec) -> Vec<Required<'a>> {
+fn required_mirrors<'a>(cluster: &Cluster, target: &'a ProjectSpec) -> Vec<RequiredMirror<'a>> {
     let mirrored = mirrored_by(target);
-    let mut required: Vec<Required<'a>> = vec![];
+    let mut required: Vec<RequiredMirror<'a>> = vec![];
     for user in target.volume_users() {
         for mount in user.container.persistent_volumes() {
             let id = VolumeId::new(&target.name, &mount.name);
             if mirrored.contains(&id) && required.iter().all(|it| it.id != id) {
-                required.push(Required { id, user: user.name, size: mount.size() });
+                required.push(RequiredMirror { id, user: user.name, size: mount.size() });
             }
         }
     }
@@ -92,7 +93,7 @@ fn required_mirrors<'a>(cluster: &Cluster, target: &'a ProjectSpec) -> Vec<Requi
         let slots = cluster.slots(&workload, &service.container);
         let volumes = slots.first().into_iter().flat_map(|slot| &slot.volumes);
         let kept = volumes.filter(|(path, _)| !service.is_disposable(path));
-        required.extend(kept.map(|(_, (id, _))| Required {
+        required.extend(kept.map(|(_, (id, _))| RequiredMirror {
             id: (*id).clone(),
             user: &service.name,
             size: None,
