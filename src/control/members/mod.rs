@@ -12,6 +12,7 @@
 //! - A learner votes once it is a member, has caught up and is up.
 //! - A standby replaces a voter that is down for long, is being drained, or is no longer a primary.
 //! - No change reduces the number of voters that may fail.
+//! - The voters don't change while most of them are down. The entry would be committed only when they are back.
 //! - The seat of a removed voter waits for a primary that is about to catch up, such as a wiped machine that comes
 //!   back under another id. Without any, the fourth or the second voter gives up its seat too.
 //! - A node isn't removed if the voters that are up would be no majority without it: see [`may_remove`] and
@@ -148,6 +149,11 @@ impl MembershipInput<'_> {
 
     fn voters(&self) -> Option<Change> {
         let before = &self.members.voters;
+        let up = before.iter().filter(|id| !self.down.contains_key(&NodeId(**id))).count();
+        if spare(up, before.len()) < 0 {
+            return None;
+        }
+
         let after = self.wanted();
         let worse = self.spare(&after) < self.spare(before).max(0);
         let early = after.len() < before.len() && self.awaits_a_learner();

@@ -250,6 +250,15 @@ fn a_voter_that_is_down_for_long_gives_its_vote_to_a_standby_and_comes_back_as_o
 }
 
 #[test]
+fn leader_that_has_lost_its_majority_does_not_make_itself_the_only_voter() {
+    let mut world = World::of(3);
+    world.fails(2);
+    world.fails(3);
+    world.minute();
+    assert_eq!(world.advice(1).change, None);
+}
+
+#[test]
 fn nobody_is_taken_out_for_whom_nobody_stands_by_save_that_others_may_fail() {
     let mut world = World::of(3);
     world.fails(3);
