@@ -112,6 +112,12 @@ impl World {
             }
         }
 
+        // A power cut may have lost the request that ends a drain. The mirror then leaves as soon as another node has room.
+        let mut drained = cluster.nodes.iter().filter(|(_, node)| node.drains);
+        if drained.any(|(id, _)| cluster.mirrors.values().any(|mirror| mirror.pair.has(*id))) {
+            protection.allow(Exception::Maintenance);
+        }
+
         let previous = std::mem::replace(&mut self.operator()?.protection, protection);
         let is_unmirrored = |loss: &&Loss| matches!(loss.obstacle, Obstacle::Mirror(_));
         match losses.iter().find(is_unmirrored).filter(|_| !previous.has_exception()) {
