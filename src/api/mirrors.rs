@@ -29,4 +29,7 @@ pub struct MirrorStatus {
     /// The node that keeps an older copy until this one is in sync.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaces: Option<NodeName>,
+    /// True if the volume has new data, and its services start only when the mirror is in sync.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub delays_services: bool,
 }

@@ -61,7 +61,7 @@ pub struct Volume {
     pub copied_from: Option<ProjectName>,
     /// The creation of the earlier volume whose data a revert or a restore has brought back.
     pub data_created_at: Option<Timestamp>,
-    /// True from the creation of a volume that needs a mirror until the leader lets its first container start. It has no data yet.
+    /// True while its containers wait for a mirror: after its creation, and after a transfer has replaced its mirrored data.
     pub awaits_mirror: bool,
 }
 
@@ -69,6 +69,11 @@ impl Volume {
     /// The value that its node keeps beside the data.
     pub fn stamp(&self) -> Option<Timestamp> {
         self.copied_at.or(self.is_stamped.then_some(self.created_at))
+    }
+
+    /// Returns true for a new volume that still waits for its mirror. It has no data, so it can be created again elsewhere.
+    pub const fn is_blank(&self) -> bool {
+        self.awaits_mirror && self.copied_at.is_none()
     }
 }
 

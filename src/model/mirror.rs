@@ -27,7 +27,7 @@ pub struct MirrorCopy {
     pub size: Bytes,
     /// The TCP port on both nodes.
     pub port: u16,
-    /// Names the mirror during the first epoch of a volume that no container has used. Only the blocks that its image has allocated
+    /// Names the mirror during the first epoch of data that no container has used. Only the blocks that its image has allocated
     /// are then copied.
     pub new_in: Option<MirrorId>,
 }

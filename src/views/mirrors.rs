@@ -2,17 +2,19 @@
 
 use mill_api::mirrors::MirrorStatus;
 use mill_api::status::Alarm;
+use mill_api::why::Reason;
 use mill_control::leader::disks::is_away;
 use mill_control::leader::mirrors::{LACKS_DRBD, choose_secondary};
 use mill_control::leader::transfers::group_of;
-use mill_fsm::Cluster;
 use mill_fsm::mirror::{Growth, GrowthPhase, Mirror, MirrorPhase, OldCopy};
 use mill_fsm::transfer::TransferState;
+use mill_fsm::{Alloc, Cluster};
 use mill_model::limits::VOLUME_NEARLY_FULL_PERCENT;
 use mill_model::{NodeId, VolumeId};
 
 use crate::View;
 use crate::warnings::Warning;
+use crate::why;
 
 /// Says how a node gets what a mirror needs.
 pub const INSTALL_DRBD: &str =
@@ -21,9 +23,15 @@ pub const INSTALL_DRBD: &str =
 /// Returns `None` for a volume that has no mirror, and needs none.
 pub fn status(view: &View<'_>, id: &VolumeId) -> Option<MirrorStatus> {
     let cluster = view.cluster;
+    let delays_services = cluster.volumes.get(id).is_some_and(|volume| volume.awaits_mirror);
     let Some(mirror) = cluster.mirror_of(id).filter(|mirror| mirror.has(id)) else {
-        let status = || MirrorStatus { problem: reason_for_none(view, id), ..MirrorStatus::default() };
-        return cluster.volumes_to_mirror(&id.project).contains(&id.name).then(status);
+        let status = || MirrorStatus {
+            problem: reason_for_none(view, id),
+            delays_services,
+            ..MirrorStatus::default()
+        };
+        let is_due = delays_services || cluster.volumes_to_mirror(&id.project).contains(&id.name);
+        return is_due.then(status);
     };
     let problem = problem(view, mirror, id);
     let successor = successor(view, mirror, id);
@@ -35,6 +43,26 @@ pub fn status(view: &View<'_>, id: &VolumeId) -> Option<MirrorStatus> {
         moving_to: successor.clone().and_then(Result::ok).map(|node| view.node_name(node)),
         stays_because: successor.and_then(Result::err),
         replaces: mirror.former.map(|copy| view.node_name(copy.node)),
+        delays_services,
+    })
+}
+
+/// Explains a replica that starts only when the mirror has its volume's new data.
+pub(crate) fn wait_reason(view: &View<'_>, alloc: &Alloc) -> Option<Reason> {
+    let mut volumes = view.cluster.mounts_of(alloc).filter_map(|mount| {
+        let id = VolumeId::new(&alloc.workload.project, &mount.name);
+        view.cluster.volumes.get(&id).filter(|volume| volume.awaits_mirror).map(|volume| (id, volume))
+    });
+    let (id, volume) = volumes.next()?;
+    let hint = format!(
+        "`mill volume list` shows the progress; `mill start {}` starts it now, with one copy",
+        alloc.workload
+    );
+    Some(Reason {
+        since: Some(alloc.status.since),
+        alloc: Some(alloc.id.clone()),
+        hint: (!volume.is_blank() && !alloc.is_task).then_some(hint),
+        ..why::reason(format!("{} waits until the mirror of {id} is in sync", alloc.id))
     })
 }
 

@@ -169,6 +169,7 @@ fn coming(view: &View<'_>, alloc: &Alloc) -> Option<Reason> {
             Some(pulling) => format!("the image of {id} is being fetched: {pulling}"),
             None => format!("the image of {id} is being fetched"),
         },
+        Phase::Starting if let Some(wait) = crate::mirrors::wait_reason(view, alloc) => return Some(wait),
         Phase::Starting => format!("{id} is being started"),
         Phase::Running if status.ailment.is_none() => format!("{id} runs and isn't healthy yet"),
         _ => return None,

@@ -132,7 +132,7 @@ fn leftover_operations(context: &Context<'_>, leftover: &Leftover) -> Vec<Storag
     let discard = StorageOperation::Discard(leftover.stamp);
     // After a move, the same data is on the volume's new node. A new volume replaces none that had data.
     let volume = context.cluster.volumes.get(&leftover.volume);
-    let Some(volume) = volume.filter(|it| it.node == leftover.node && !it.awaits_mirror) else {
+    let Some(volume) = volume.filter(|it| it.node == leftover.node && !it.is_blank()) else {
         return vec![discard];
     };
     let successor = volume.copied_at.unwrap_or_default();

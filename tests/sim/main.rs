@@ -261,9 +261,14 @@ mod tests {
     /// A cluster at the level before keeps the earlier rules, which give the second copy up.
     #[test]
     fn operation_that_leaves_the_sync_is_caught() {
-        for operation in
-            [Operation::AddVolume, Operation::Grow, Operation::Resize, Operation::Drain, Operation::MoveAway]
-        {
+        for operation in [
+            Operation::AddVolume,
+            Operation::Grow,
+            Operation::Resize,
+            Operation::Drain,
+            Operation::MoveAway,
+            Operation::Restore,
+        ] {
             let failure = (0..40).find_map(|seed| {
                 let mut world = SimRun::mirrored(seed).begin(Log::off());
                 world.level = mill_fsm::level::MIRROR_CHANGES - 1;

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use mill_api::Api;
 use mill_api::mirrors::MirrorStatus;
+use mill_api::transfers::Transfer;
 use mill_api::volumes::Volume;
 use tokio::time::{Instant, sleep};
 
@@ -27,13 +28,8 @@ pub(crate) async fn wait_or_warn(
     stalled_after: Duration,
     is_meant: impl Fn(&Volume) -> bool,
 ) -> Result<(), CliError> {
-    let unprotected = tokio::select! {
-        result = wait(ui, stalled_after, async || Ok(api.volumes().await?), is_meant) => result,
-        () = interrupted() => {
-            return Err(CliError::new(Exit::Interrupted, "stopped waiting for the mirror, whose copy continues")
-                .hint("`mill volume list` shows its progress"));
-        }
-    };
+    let unprotected =
+        unless_interrupted(wait(ui, stalled_after, async || Ok(api.volumes().await?), is_meant)).await?;
     match unprotected {
         Ok(volumes) => volumes.iter().try_for_each(|volume| {
             ui.say(&format!("warning: {} has one copy: {}", volume.id(), describe(volume)))
@@ -41,6 +37,43 @@ pub(crate) async fn wait_or_warn(
         // A token may be allowed to deploy, but not to list volumes.
         Err(_) if stalled_after.is_zero() => Ok(()),
         Err(error) => ui.say(&format!("warning: the state of the mirrors is unknown: {}", error.in_a_line())),
+    }
+}
+
+/// Waits as long as the services of a complete transfer wait for its mirrors. A later [`wait_or_warn`] reports any problem.
+pub(crate) async fn wait_with_services(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    transfer: &Transfer,
+) -> Result<(), CliError> {
+    let is_delaying =
+        |it: &Volume| is_part_of(transfer, it) && it.mirror.as_ref().is_some_and(|it| it.delays_services);
+    if transfer.starting.is_empty() || !api.volumes().await.unwrap_or_default().iter().any(is_delaying) {
+        return Ok(());
+    }
+
+    let services: Vec<String> =
+        transfer.starting.iter().map(|it| format!("{}/{it}", transfer.project)).collect();
+    ui.say(&format!(
+        "the services start when the mirror has the data; `mill start {}` starts them earlier, with one copy",
+        services.join(" ")
+    ))?;
+    unless_interrupted(wait(ui, STALLED_AFTER, async || Ok(api.volumes().await?), is_delaying))
+        .await
+        .map(drop)
+}
+
+pub(crate) fn is_part_of(transfer: &Transfer, volume: &Volume) -> bool {
+    volume.project == transfer.project && transfer.volumes.contains(&volume.name)
+}
+
+async fn unless_interrupted<T>(wait: impl Future<Output = T>) -> Result<T, CliError> {
+    tokio::select! {
+        result = wait => Ok(result),
+        () = interrupted() => Err(
+            CliError::new(Exit::Interrupted, "stopped waiting for the mirror, whose copy continues")
+                .hint("`mill volume list` shows its progress"),
+        ),
     }
 }
 

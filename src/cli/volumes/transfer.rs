@@ -80,11 +80,12 @@ pub(crate) async fn follow(
         if transfer.state == TransferState::Done && !was_done {
             was_done = true;
             super::recovery::explain_undo(ui, api, id, &transfer).await?;
+            mirrors::wait_with_services(ui, api, &transfer).await?;
         }
         let stage = match transfer.state {
             TransferState::Failed | TransferState::Cancelled => return Err(failure(&transfer)),
             TransferState::Done if transfer.starting.is_empty() => {
-                let is_meant = |it: &Volume| it.project == id.project && transfer.volumes.contains(&it.name);
+                let is_meant = |volume: &Volume| mirrors::is_part_of(&transfer, volume);
                 mirrors::wait_or_warn(ui, api, mirrors::STALLED_AFTER, is_meant).await?;
                 return Ok(transfer);
             }

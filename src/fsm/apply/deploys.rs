@@ -56,6 +56,7 @@ impl Cluster {
             ..deploy
         };
         self.record(changed(&deploy));
+        self.start_without_mirrors(&deploy);
         self.deploys.insert(id, Arc::new(deploy));
         if active.is_none() {
             self.start_next(&project);

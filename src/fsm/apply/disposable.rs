@@ -16,7 +16,7 @@ impl Cluster {
         let Some((volume, project)) = self.volumes.get(id).zip(self.projects.get(&id.project)) else {
             return false;
         };
-        if volume.awaits_mirror {
+        if volume.is_blank() {
             return !volume.is_deleted;
         }
         let present = project.spec();

@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use mill_model::limits::MIRROR_PORTS;
 use mill_model::mirror::{MirrorEpoch, MirrorId, MirrorKey};
 use mill_model::names::VolumeName;
-use mill_model::{Bytes, NodeId, ProjectName, VolumeId};
+use mill_model::{Bytes, NodeId, ProjectName, RunAction, VolumeId};
 
 use crate::cluster::Cluster;
 use crate::command::{ApplyResult, CommandOutput};
+use crate::deploy::{Deploy, DeployKind};
 use crate::level::MIRROR_CHANGES;
 use crate::mirror::{
     Mirror, MirrorCommand, MirrorPhase, MirrorPlan, MirrorReport, MirrorRequest, MirrorStep, MirroredVolume,
@@ -58,6 +59,22 @@ impl Cluster {
             }
         }
         Ok(CommandOutput::Plain)
+    }
+
+    /// Ends the wait for the mirror of transferred data, if a person starts a service that uses it. A large copy may take too long.
+    pub(super) fn start_without_mirrors(&mut self, deploy: &Deploy) {
+        let DeployKind::RunState { action: RunAction::Start, services } = &deploy.kind else { return };
+        let is_started = |id: &VolumeId, volume: &Volume| {
+            let specs = services.iter().filter_map(|name| deploy.target.service(name));
+            specs.flat_map(|spec| spec.container.persistent_volumes()).any(|mount| mount.name == id.name)
+                || volume.owner.as_ref().is_some_and(|owner| services.contains(&owner.service))
+        };
+        for (id, volume) in &self.volumes.clone() {
+            let is_waiting = id.project == deploy.project && volume.awaits_mirror && !volume.is_blank();
+            if is_waiting && is_started(id, volume) {
+                self.volumes.insert(id.clone(), Volume { awaits_mirror: false, ..volume.clone() });
+            }
+        }
     }
 
     /// Takes a volume out of its mirror, because its data is replaced or given up.
@@ -295,7 +312,7 @@ impl Cluster {
     fn discard_new_neighbours(&mut self, mirror: &Mirror) -> Result<(), Rejected> {
         let tied = mirror.volume_ids().take(1).flat_map(|id| self.tied_volumes(&id));
         let mut ids: Vec<VolumeId> = tied.map(|name| VolumeId::new(&mirror.project, &name)).collect();
-        ids.retain(|id| !mirror.has(id) && self.volumes.get(id).is_some_and(|volume| volume.awaits_mirror));
+        ids.retain(|id| !mirror.has(id) && self.volumes.get(id).is_some_and(Volume::is_blank));
         for id in &ids {
             let users: Vec<_> = self.volume_users(id).map(|(user, _)| user.clone()).collect();
             self.fence_users(&users)?;

@@ -226,12 +226,14 @@ impl Cluster {
         id: VolumeId,
         size: Option<Bytes>,
     ) -> Result<(), Rejected> {
+        let was_mirrored = self.mirror_of(&id).is_some_and(|mirror| mirror.plan.volumes.contains(&id.name));
         // The moved data has one copy until its new mirror is in sync. Restored data also has its source.
         self.unmirror_keeping(&id, self.level >= MIRROR_CHANGES && transfer.from().is_some());
         let mut new = Volume {
             copied_at: Some(transfer.stamp()),
             presence: self.recordable(Presence::Present),
             owner: self.reclaim_place(&id, transfer)?,
+            awaits_mirror: was_mirrored && size.is_some() && self.can_await_mirror(transfer.to),
             ..self.created(transfer.to, size)?
         };
         if let Some(old) = self.volumes.get(&id).cloned() {

@@ -7,6 +7,8 @@
 //! # Why
 //! - **One mirror has all of a project's mirrored volumes on a node,** so they fail over together.
 //! - **A further volume first gets a mirror of its own.** The two are merged when both are in sync, so the others never wait for it.
+//! - **New data is served only once it has its mirror,** be it a new volume's or that of a restore. Else the first writes would have
+//!   one copy.
 //! - **A replaced secondary keeps its copy** until its successor is in sync.
 //! - **The leader only plans.** The primary applies the plan when it next continues alone, because only it knows that its own copy
 //!   is complete.
@@ -131,7 +133,7 @@ pub enum MirrorCommand {
         id: MirrorId,
         epoch: MirrorEpoch,
     },
-    /// Lets the first container of a new volume start.
+    /// Lets the containers of a volume with new data start.
     EndWait(VolumeId),
 }
 
@@ -281,7 +283,7 @@ impl Cluster {
             let is_apart = |node| Some(node) != mirror.pair.secondary && self.nodes.contains_key(&node);
             !mirror.has(id)
                 && self.volumes.get(id).is_some_and(|it| {
-                    !it.is_deleted && it.directory.is_none() && !it.awaits_mirror && is_apart(it.node)
+                    !it.is_deleted && it.directory.is_none() && !it.is_blank() && is_apart(it.node)
                 })
                 && !(self.level >= MIRROR_CHANGES && self.is_only_for_spawned_tasks(id))
         })

@@ -160,6 +160,7 @@ impl World {
             if !self.write_through_device(&id, content) {
                 self.files(&id).into_iter().for_each(|files| files.write(stamp, content));
             }
+            self.judge_write(&id)?;
             self.volumes.expected.insert((id, stamp), content);
             self.tally.writes += 1;
         }

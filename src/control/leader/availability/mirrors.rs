@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mill_fsm::Cluster;
 use mill_fsm::mirror::{keeps_anonymous_volume, required_users};
+use mill_fsm::volume::Volume;
 use mill_model::names::VolumeName;
 use mill_model::{NodeId, ProjectName, ProjectSpec, Resources, ServiceSpec, VolumeId, Workload};
 use mill_scheduler::{Unplaceable, VolumeSite};
@@ -111,7 +112,7 @@ impl<'a> Layout<'a> {
 
         let id = VolumeId::new(project, name?);
         // A volume that no container has used yet is created again.
-        if cluster.volumes.get(&id).is_some_and(|volume| volume.awaits_mirror) {
+        if cluster.volumes.get(&id).is_some_and(Volume::is_blank) {
             return None;
         }
         let is_protected = cluster.mirror_of(&id).is_some_and(|mirror| {

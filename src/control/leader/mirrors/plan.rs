@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use mill_fsm::Cluster;
 use mill_fsm::level::MIRROR_CHANGES;
-use mill_fsm::mirror::{Mirror, MirrorCommand, MirrorPlan};
+use mill_fsm::mirror::{Mirror, MirrorCommand, MirrorPhase, MirrorPlan};
 use mill_fsm::presence::Presence;
 use mill_fsm::volume::Volume;
 use mill_model::mirror::MirrorKey;
@@ -17,7 +17,7 @@ use crate::leader::placement::drains_volumes;
 use crate::leader::transfers::VolumeGroup;
 use crate::leader::{Decision, DownNodes, LeaderInput};
 
-/// Time for which a new volume's service waits for a mirror that reports no trouble. Its first copy takes some seconds.
+/// Time for which services wait for a mirror that reports no trouble. It connects, and copies a new volume, in some seconds.
 const FIRST_COPY_WITHIN: Duration = Duration::from_secs(60);
 
 pub(super) struct Planner<'a> {
@@ -169,12 +169,12 @@ impl<'a> Planner<'a> {
         is_merged
     }
 
-    /// Lets the containers of new volumes start once their mirror is in sync, or if it won't be soon. `unplaced` can have none.
+    /// Lets the containers of new data start once their mirror is in sync, or if it won't be soon. `unplaced` can have none.
     fn end_waits(&mut self, unplaced: &BTreeSet<VolumeName>) {
         let cluster = self.facts.cluster;
-        for (id, _) in self.volumes().filter(|(_, volume)| volume.awaits_mirror) {
+        for (id, volume) in self.volumes().filter(|(_, volume)| volume.awaits_mirror) {
             let is_over = match cluster.mirror_of(id) {
-                Some(mirror) => !self.is_worth_waiting_for(mirror),
+                Some(mirror) => !self.is_worth_waiting_for(mirror, volume),
                 None => unplaced.contains(&id.name),
             };
             if is_over {
@@ -183,16 +183,17 @@ impl<'a> Planner<'a> {
         }
     }
 
-    fn is_worth_waiting_for(&mut self, mirror: &Mirror) -> bool {
+    fn is_worth_waiting_for(&mut self, mirror: &Mirror, volume: &Volume) -> bool {
         let deadline = mirror.unprotected_since.after(FIRST_COPY_WITHIN);
         if self.facts.now < deadline {
             self.decision.wake_at(deadline);
         }
+        let is_sending_data = mirror.pair.phase == MirrorPhase::Copying && !volume.is_blank();
         !mirror.is_in_sync()
             && mirror.plan.secondary.is_some_and(|node| !self.idle.contains(&node))
             && mirror.primary_report.trouble.is_none()
             && mirror.secondary_report.trouble.is_none()
-            && self.facts.now < deadline
+            && (self.facts.now < deadline || is_sending_data)
     }
 
     /// Keeps the present secondary unless another node is better.

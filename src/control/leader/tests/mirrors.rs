@@ -1,5 +1,7 @@
 //! Tests the plans for mirrors, and the transfers and failovers that use them.
 
+mod restores;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -442,21 +444,6 @@ fn dead_secondary_is_replaced_despite_a_switch_to_it_and_an_open_deploy() {
     while world.decide() {}
     assert!(world.deploy(deploy).is_active());
     assert_eq!(mirror(&world).plan.secondary, Some(NodeId(3)));
-}
-
-#[test]
-fn restore_takes_the_volumes_out_of_their_mirror() {
-    let mut world = in_sync();
-    let restore = begin(&mut world, 1, TransferKind::Restore { backup: "ab".to_owned() }).unwrap();
-    world.apply(DataCommand::AdvanceTransfer(restore, TransferStep::Copied(Bytes(1))).into()).unwrap();
-    rest(&mut world);
-    assert!(world.cluster.mirrors.is_empty());
-
-    for leftover in world.cluster.leftovers.clone() {
-        world.apply(DataCommand::ForgetLeftover(leftover).into()).unwrap();
-    }
-    rest(&mut world);
-    assert_eq!(mirror(&world).plan.volumes.len(), 2);
 }
 
 #[test]

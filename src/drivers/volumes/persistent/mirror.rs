@@ -23,7 +23,7 @@ use crate::volumes::image::{Image, reserve, sync_parent};
 use crate::volumes::loopback::is_mounted;
 use crate::volumes::mapped_image::MappedImage;
 use crate::volumes::mirror::{self, Mark, MirrorDevice};
-use crate::volumes::{MirroredCopies, VolumeError, stamp, system};
+use crate::volumes::{MirroredCopies, VolumeError, copies, stamp, system};
 use crate::{error_chain, host};
 
 /// Time for writing a volume's cache. If the peer fails meanwhile, that hangs until the caller has acted on the failure.
@@ -161,17 +161,7 @@ impl MirroredCopies for LocalVolumes {
     }
 
     async fn close_copy(&self, copy: &MirrorCopy, epoch: Option<MirrorEpoch>) -> Result<(), VolumeError> {
-        let own = copy.clone();
-        let close = move |device: &MirrorDevice, point: &Path| {
-            device.close()?;
-            let has_data = device.inspect(&own)?.files.is_some_and(|files| files.size.is_some());
-            match epoch {
-                Some(epoch) if has_data => Mark::of(&own, epoch).write(point),
-                _ => Ok(()),
-            }
-        };
-        let close =
-            self.change_mirror(&copy.volume, async |volume| volume.on_mirror("disconnect", close).await);
+        let close = self.change_mirror(&copy.volume, |volume| close(volume, copy.clone(), epoch));
         self.unless_disk_hangs(close).await
     }
 
@@ -285,6 +275,28 @@ impl LocalVolume {
         let run = move || work(&MirrorDevice::at(&point), &point);
         crate::files::off_thread(run).await.flatten().map_err(system(doing, &self.point))
     }
+}
+
+async fn close(
+    volume: Arc<LocalVolume>,
+    copy: MirrorCopy,
+    epoch: Option<MirrorEpoch>,
+) -> Result<(), VolumeError> {
+    volume.on_mirror("disconnect", |device, _| device.close()).await?;
+    let Some(epoch) = epoch else { return Ok(()) };
+
+    // A mount installs a transfer's copy, but its containers wait for this mirror.
+    let stamp = copy.stamp;
+    if volume.off_thread(move |point| copies::is_incoming(point, stamp)).await.unwrap_or(false) {
+        let _turn = volume.turn.lock().await;
+        volume.off_thread(move |point| copies::claim(point, stamp)).await?;
+    }
+
+    let mark = move |device: &MirrorDevice, point: &Path| {
+        let has_data = device.inspect(&copy)?.files.is_some_and(|files| files.size.is_some());
+        if has_data { Mark::of(&copy, epoch).write(point) } else { Ok(()) }
+    };
+    volume.on_mirror("disconnect", mark).await
 }
 
 async fn serve(volume: Arc<LocalVolume>, copy: MirrorCopy) -> Result<(), VolumeError> {

@@ -105,6 +105,7 @@ impl World {
             image.replica.flush();
         }
         if let Some(epoch) = epoch.filter(|_| self.image_size(&copy.volume, copy.stamp).is_some()) {
+            self.here.volumes.entry(copy.volume.clone()).or_default().open(copy.stamp);
             self.mark(copy, true).replica.mark(epoch);
         }
     }

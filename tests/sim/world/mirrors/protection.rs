@@ -34,7 +34,7 @@ pub(super) enum Exception {
     MissingVoter,
     /// The new primary reconnects after a planned switch.
     Switch,
-    /// The restored data is copied to the secondary only after it has replaced the old.
+    /// The restored data is copied to the secondary only after it has replaced the old. Nothing writes to it until then.
     Restore,
 }
 
@@ -94,6 +94,22 @@ impl World {
             }
             None => Ok(()),
         }
+    }
+
+    /// Checks that a write to a protected volume has reached both copies, also right after a restore.
+    pub(crate) fn judge_write(&self, id: &VolumeId) -> SimResult {
+        let Some(Protection { volumes, exceptions, .. }) = self.operator.as_ref().map(|it| &it.protection)
+        else {
+            return Ok(());
+        };
+        let is_promised = volumes.contains(id) && exceptions.iter().all(|it| *it == Exception::Restore);
+        let peer = self.peer_image(self.here.id, id);
+        if is_promised
+            && !peer.is_some_and(|(_, image)| image.replica.is_connected() && image.replica.has_all)
+        {
+            return broken(format!("P20: a write to {id} has one copy, although nothing has failed"));
+        }
+        Ok(())
     }
 
     /// Notes what holds at rest.
