@@ -114,6 +114,10 @@ pub enum LeftoverKind {
     Standby,
     /// The data from before a failover. It has writes that the volume lacks, so it is only set aside.
     Diverged,
+    /// A mirror's copy of the data that a transfer has replaced. It is kept for a day, like a dropped standby copy.
+    Mirror {
+        replaced_at: Timestamp,
+    },
 }
 
 impl Transfer {

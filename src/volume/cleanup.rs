@@ -111,6 +111,9 @@ fn leftover_operations(context: &Context<'_>, leftover: &Leftover) -> Vec<Storag
         (LeftoverKind::Diverged, stamp) => {
             return vec![StorageOperation::KeepDiverged { stamp, at: context.now }];
         }
+        (LeftoverKind::Mirror { replaced_at }, stamp) => {
+            return vec![StorageOperation::KeepMirrored { stamp, at: replaced_at }];
+        }
         (LeftoverKind::Standby, stamp) => {
             return stamp
                 .map(|stamp| standby_removal(context, &leftover.volume, stamp))

@@ -79,6 +79,11 @@ pub enum StorageOperation {
         stamp: Timestamp,
         at: Timestamp,
     },
+    /// The same for a mirror's copy of data that a transfer has replaced.
+    KeepMirrored {
+        stamp: Option<Timestamp>,
+        at: Timestamp,
+    },
     Discard(Option<Timestamp>),
     /// Removes a copy unless it has been the volume.
     DiscardIncoming(Timestamp),
@@ -323,7 +328,7 @@ impl StorageOperation {
             Self::Install(_) => "installing the new copy",
             Self::MountDisk(_) => "mounting",
             Self::UnmountDisk => "unmounting",
-            Self::KeepReplaced { .. } => "keeping the replaced data",
+            Self::KeepReplaced { .. } | Self::KeepMirrored { .. } => "keeping the replaced data",
             Self::KeepDeleted { .. } | Self::KeepStandby { .. } => "setting the deleted data aside",
             Self::SettleStandby(_) => "applying the last sync",
             Self::KeepDiverged { .. } => "setting the former data aside",

@@ -52,6 +52,7 @@ pub(super) async fn execute(
         StorageOperation::KeepReplaced { stamp, at } => volumes.keep_replaced(id, stamp, at).await,
         StorageOperation::KeepDeleted { stamp, at } => volumes.keep_deleted(id, stamp, at).await,
         StorageOperation::KeepStandby { stamp, at } => volumes.keep_standby(id, stamp, at).await,
+        StorageOperation::KeepMirrored { stamp, at } => volumes.keep_mirrored(id, stamp, at).await,
         StorageOperation::Discard(stamp) => volumes.discard(id, stamp).await,
         StorageOperation::DiscardIncoming(stamp) => volumes.discard_incoming(id, stamp).await,
         StorageOperation::Remove(stamp) => volumes.remove(id, stamp).await,

@@ -81,7 +81,7 @@ fn restores_a_backup(shop: &mut Shop, roles: Roles) -> Result<(), Failed> {
     create_store(primary, "100M")?;
     primary.shell(&format!("echo saved >{DATA}/note"))?;
     primary.mill.run(&["volume", "backup", VOLUME])?;
-    primary.shell(&format!("echo later >{DATA}/note"))?;
+    primary.shell(&format!("echo later >{DATA}/note && sync"))?;
     primary.mill.ok(&["volume", "restore", VOLUME, "--yes"])?;
     shop.is_protected("the restore has waited for the mirror")?;
     until("the backup is restored", RECOVERS_WITHIN, || {
@@ -103,6 +103,7 @@ fn switches_and_leaves_a_drained_node(shop: &mut Shop, roles: Roles) -> Result<(
     )?;
     let grown = format!("grep -x saved {DATA}/note && test $(df --output=size -m {DATA} | tail -1) -gt 45");
     shop.guests[switched.primary].shell(&grown)?;
+    undoes_the_restore(shop, switched)?;
 
     let drained = shop.guests[switched.primary].name();
     mill.ok(&["drain", &drained])?;
@@ -126,6 +127,19 @@ fn switches_and_leaves_a_drained_node(shop: &mut Shop, roles: Roles) -> Result<(
         "the old node keeps its copy",
         back,
     )
+}
+
+/// The node that was the secondary during the restore has kept its copy of the replaced data.
+fn undoes_the_restore(shop: &mut Shop, roles: Roles) -> Result<(), Failed> {
+    let primary = &shop.guests[roles.primary];
+    let copies = primary.mill.json(&["volume", "replaced", VOLUME])?;
+    let copy = copies.list("")?.iter().find(|copy| copy["node"] == primary.name()).or_fail(&copies)?;
+    primary.mill.ok(&["volume", "revert", VOLUME, "--to", &copy["id"].to_string(), "--yes"])?;
+    shop.is_protected("the revert has waited for the mirror")?;
+    primary.shell(&format!("grep -x later {DATA}/note"))?;
+
+    shop.ledger = Ledger::start(Database::Program, shop.guests.iter().map(Guest::address));
+    shop.recover().map(drop)
 }
 
 fn has_no_mirror(shop: &Shop) -> Result<(), Failed> {

@@ -1,5 +1,5 @@
-//! Keeps the data that an import, a restore or a revert has replaced, as `VOLUME.replaced-TIME`. So are deleted volumes and
-//! dropped standby copies, but those are *reclaimable*: the user has given them up, so they go early when their space is needed.
+//! Keeps the data that an import, a restore or a revert has replaced, as `VOLUME.replaced-TIME`. So are deleted volumes,
+//! dropped standby copies and a mirror's copies of replaced data, but those are *reclaimable*: they go early when their space is needed.
 //!
 //! # Why
 //! A revert copies nothing, so it also works on a nearly full disk. Its incoming copy only names the replaced one, which stays in its
@@ -62,6 +62,14 @@ pub trait ReplacedCopies {
         at: Timestamp,
     ) -> Result<(), VolumeError>;
 
+    /// Turns a mirror's copy into a reclaimable one. It counts as a standby copy, because it may lack the last writes.
+    async fn keep_mirrored(
+        &self,
+        volume: &VolumeId,
+        stamp: Option<Timestamp>,
+        at: Timestamp,
+    ) -> Result<(), VolumeError>;
+
     /// Returns the copy to remove next if the disk is nearly full, and reclaiming would help.
     async fn next_to_reclaim(&self) -> Option<ReplacedCopy>;
 }
@@ -106,6 +114,23 @@ pub(super) fn keep_standby(point: &Path, stamp: Timestamp, at: Timestamp) -> Res
     let kept = beside(point, KIND, Some(newest_time(point, at)));
     fs::rename(&incoming, kept).map_err(system("rename", &incoming))?;
     sync_parent(point)
+}
+
+/// The marks come before the name, so that no crash leaves a copy that passes for the primary's.
+pub(super) fn keep_mirrored(
+    point: &Path,
+    stamp: Option<Timestamp>,
+    at: Timestamp,
+) -> Result<(), VolumeError> {
+    copies::retire(point, stamp)?;
+    let retired = beside(point, "retired", stamp);
+    if !retired.try_exists().map_err(system("look at", &retired))? {
+        return Ok(());
+    }
+    let synced = retired.join(standby::SYNCED);
+    files::replace(&synced, &[]).map_err(system("write", &synced))?;
+    mark_as_reclaimable(&retired)?;
+    keep(point, stamp, at)
 }
 
 /// Lists the copies below the directory of all volumes. Those of a cloud volume are on its disk.

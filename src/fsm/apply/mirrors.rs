@@ -79,21 +79,26 @@ impl Cluster {
 
     /// Takes a volume out of its mirror, because its data is replaced or given up.
     pub(super) fn unmirror(&mut self, id: &VolumeId) {
-        self.unmirror_keeping(id, false);
+        self.unmirror_as(id, LeftoverKind::Copy);
     }
 
-    /// With `keeps_copy`, a usable second copy is set aside, and not removed.
-    pub(super) fn unmirror_keeping(&mut self, id: &VolumeId, keeps_copy: bool) {
+    /// A usable second copy becomes a leftover of the kind `usable`.
+    pub(super) fn unmirror_as(&mut self, id: &VolumeId, usable: LeftoverKind) {
         let Some(mut mirror) = self.mirror_of(id).cloned() else { return };
         mirror.plan.volumes.remove(&id.name);
         if mirror.volumes.remove(&id.name).is_some() {
             let is_lost = |volume: &Volume| volume.is_missing() || !self.nodes.contains_key(&volume.node);
             // The last copy stays even if it was being overwritten. It may be complete, or a person may salvage it.
-            let is_needed = mirror.pair.phase == MirrorPhase::Ahead
-                || self.volumes.get(id).is_some_and(is_lost)
-                || keeps_copy && mirror.has_usable_copy();
-            let kind = if is_needed { LeftoverKind::Diverged } else { LeftoverKind::Copy };
+            let is_needed =
+                mirror.pair.phase == MirrorPhase::Ahead || self.volumes.get(id).is_some_and(is_lost);
+            let best = mirror.old_copy().map(|copy| copy.node);
+            let best = best.or(mirror.pair.secondary.filter(|_| mirror.is_in_sync()));
             for node in mirror.pair.secondary.into_iter().chain(mirror.former.map(|copy| copy.node)) {
+                let kind = match best {
+                    _ if is_needed => LeftoverKind::Diverged,
+                    Some(best) if best == node => usable,
+                    _ => LeftoverKind::Copy,
+                };
                 self.leave_copy(id.clone(), node, kind);
             }
         }

@@ -227,8 +227,10 @@ impl Cluster {
         size: Option<Bytes>,
     ) -> Result<(), Rejected> {
         let was_mirrored = self.mirror_of(&id).is_some_and(|mirror| mirror.plan.volumes.contains(&id.name));
-        // The moved data has one copy until its new mirror is in sync. Restored data also has its source.
-        self.unmirror_keeping(&id, self.level >= MIRROR_CHANGES && transfer.from().is_some());
+        // The time is a copy's id, so it must differ from that of the primary's.
+        let replaced_at = Timestamp(self.time.max(transfer.stamp()).0.saturating_sub(1));
+        let kept = LeftoverKind::Mirror { replaced_at };
+        self.unmirror_as(&id, if self.level >= MIRROR_CHANGES { kept } else { LeftoverKind::Copy });
         let mut new = Volume {
             copied_at: Some(transfer.stamp()),
             presence: self.recordable(Presence::Present),

@@ -361,10 +361,7 @@ fn written() -> String {
     projects::changes_a_project(&mut author);
     backups::restores_a_directory(&mut author);
     standbys::fails_over(&mut author);
-    mirrors::fails_over(&mut author);
-    mirrors::changes_in_sync(&mut author);
-    mirrors::keeps_a_former_copy(&mut author);
-    mirrors::awaits_a_mirror(&mut author);
+    mirrors::write_all(&mut author);
     domains::keeps_records(&mut author);
     image_updates::deploys_a_newer_image(&mut author);
     network::assigns_addresses(&mut author);

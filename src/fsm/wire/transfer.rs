@@ -224,16 +224,18 @@ impl Wire for Leftover {
     type Message = pb::Leftover;
 
     fn wire(&self) -> pb::Leftover {
-        let kind = match self.kind {
-            LeftoverKind::Copy => pb::leftover::Kind::Copy,
-            LeftoverKind::Standby => pb::leftover::Kind::Standby,
-            LeftoverKind::Diverged => pb::leftover::Kind::Diverged,
+        let (kind, replaced_at_ms) = match self.kind {
+            LeftoverKind::Copy => (pb::leftover::Kind::Copy, 0),
+            LeftoverKind::Standby => (pb::leftover::Kind::Standby, 0),
+            LeftoverKind::Diverged => (pb::leftover::Kind::Diverged, 0),
+            LeftoverKind::Mirror { replaced_at } => (pb::leftover::Kind::Mirror, replaced_at.0),
         };
         pb::Leftover {
             volume: self.volume.to_string(),
             node: self.node.0,
             stamp_ms: self.stamp.map(|at| at.0),
             kind: kind.into(),
+            replaced_at_ms,
         }
     }
 }
@@ -247,6 +249,7 @@ pub(super) fn leftover(message: &pb::Leftover) -> Result<Leftover, Malformed> {
             pb::leftover::Kind::Copy => LeftoverKind::Copy,
             pb::leftover::Kind::Standby => LeftoverKind::Standby,
             pb::leftover::Kind::Diverged => LeftoverKind::Diverged,
+            pb::leftover::Kind::Mirror => LeftoverKind::Mirror { replaced_at: time(message.replaced_at_ms) },
         },
     })
 }

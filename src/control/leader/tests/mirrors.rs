@@ -109,6 +109,11 @@ fn leftovers(world: &World) -> Vec<(u64, LeftoverKind)> {
     world.cluster.leftovers.iter().map(|it| (it.node.0, it.kind)).collect()
 }
 
+fn kept_mirror_copies(world: &World) -> Vec<u64> {
+    let kept = leftovers(world).into_iter().filter(|(_, kind)| matches!(kind, LeftoverKind::Mirror { .. }));
+    kept.map(|(node, _)| node).collect()
+}
+
 fn obstacles(world: &World) -> Vec<Obstacle> {
     let voters: BTreeSet<NodeId> = world.cluster.nodes.keys().copied().collect();
     Layout::new(&world.cluster, &world.down).losses(&voters).into_iter().map(|loss| loss.obstacle).collect()
@@ -413,7 +418,7 @@ fn move_to_a_third_node_keeps_a_second_copy_all_the_time() {
 }
 
 #[test]
-fn move_to_a_node_without_drbd_sets_the_second_copy_aside() {
+fn move_to_a_node_without_drbd_keeps_the_second_copy() {
     let mut world = in_sync();
     let mut facts = world.cluster.nodes[&NodeId(3)].facts.clone();
     facts.offer.mirrors = false;
@@ -425,7 +430,7 @@ fn move_to_a_node_without_drbd_sets_the_second_copy_aside() {
     let TransferState::Paused { at } = world.cluster.transfers[&id].state else { panic!("it isn't paused") };
     let complete = TransferStep::Complete { paused_at: Some(at), bytes: Bytes(1) };
     world.apply(DataCommand::AdvanceTransfer(id, complete).into()).unwrap();
-    assert_eq!(leftovers(&world), [(1, LeftoverKind::Copy), (2, LeftoverKind::Diverged)].repeat(2));
+    assert_eq!(kept_mirror_copies(&world), [2, 2]);
 }
 
 #[test]

@@ -81,6 +81,17 @@ impl ReplacedCopies for FakeVolumes {
         self.discard_standby(id, stamp).await
     }
 
+    async fn keep_mirrored(
+        &self,
+        id: &VolumeId,
+        stamp: Option<Timestamp>,
+        _: Timestamp,
+    ) -> Result<(), VolumeError> {
+        // A fake node has no mirrors.
+        self.copies().remove(&(id.clone(), stamp));
+        Ok(())
+    }
+
     async fn next_to_reclaim(&self) -> Option<ReplacedCopy> {
         None
     }

@@ -107,6 +107,26 @@ impl ReplacedCopies for LocalVolumes {
         self.discard_standby(id, stamp).await
     }
 
+    async fn keep_mirrored(
+        &self,
+        id: &VolumeId,
+        stamp: Option<Timestamp>,
+        at: Timestamp,
+    ) -> Result<(), VolumeError> {
+        let volume = self.volume(id);
+        let turn = volume.turn.lock().await;
+        let kept = volume.off_thread(move |point| replaced::keep_mirrored(point, stamp, at)).await;
+        drop(turn);
+
+        match kept {
+            // The new copy waits for this step, and needs the space.
+            Err(VolumeError::System { source, .. }) if source.kind() == ErrorKind::StorageFull => {
+                self.discard(id, stamp).await
+            }
+            kept => kept,
+        }
+    }
+
     async fn next_to_reclaim(&self) -> Option<ReplacedCopy> {
         let disk = self.measure_disk().await?;
         if percent_full(Bytes(disk.size.0.saturating_sub(disk.free.0)), disk.free) < DISK_RECLAIM_PERCENT {

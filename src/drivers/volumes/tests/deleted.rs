@@ -37,6 +37,20 @@ async fn deleted_volume_keeps_its_files_but_not_its_reserved_space() {
 }
 
 #[tokio::test]
+async fn mirror_copy_of_replaced_data_is_kept_as_a_reclaimable_standby_copy() {
+    let disk = Disk::new();
+    disk.mount(32).await;
+    disk.write("rows", 3).unwrap();
+    for _ in 0..2 {
+        disk.volumes.keep_mirrored(&disk.id, STAMP, DELETED_AT).await.unwrap();
+    }
+
+    let [copy] = &disk.copies().await[..] else { panic!("{:?}", disk.names()) };
+    assert!(copy.is_standby && copy.reclaimable.is_some() && copy.replaced_at == DELETED_AT, "{copy:?}");
+    assert_eq!(disk.rows_after_revert(copy).await.len(), 3);
+}
+
+#[tokio::test]
 async fn new_volume_takes_the_space_of_the_oldest_deleted_data_if_that_is_enough() {
     let disk = Disk::new();
     disk.delete_with_rows(0, 80 << 20).await;

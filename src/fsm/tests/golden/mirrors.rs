@@ -7,10 +7,19 @@ use super::*;
 use crate::mirror::{
     Growth, GrowthPhase, Mirror, MirrorCommand, MirrorPlan, MirrorReport, MirrorRequest, MirrorStep,
 };
+use crate::transfer::LeftoverKind;
 
 const SIZE: Bytes = Bytes(1 << 30);
 
-pub(super) fn fails_over(author: &mut Author) {
+pub(super) fn write_all(author: &mut Author) {
+    fails_over(author);
+    changes_in_sync(author);
+    keeps_a_former_copy(author);
+    awaits_a_mirror(author);
+    replaces_mirrored_data(author);
+}
+
+fn fails_over(author: &mut Author) {
     let id: VolumeId = "ledger/data".parse().unwrap();
     let first = NodeId(1);
     let second = author.cluster.node_named(&"second".parse().unwrap()).unwrap().facts.id;
@@ -40,7 +49,7 @@ pub(super) fn fails_over(author: &mut Author) {
 }
 
 /// Two mirrors are merged. One volume then leaves, and the other grows once and gets stuck the second time. The primary is then given up.
-pub(super) fn changes_in_sync(author: &mut Author) {
+fn changes_in_sync(author: &mut Author) {
     let [data, old]: [VolumeId; 2] = ["books/data", "books/old"].map(|id| id.parse().unwrap());
     let (first, second) = (NodeId(1), NodeId(2));
     let plans = [&data, &old].map(|id| create_in_sync(author, id, second));
@@ -75,7 +84,7 @@ pub(super) fn changes_in_sync(author: &mut Author) {
     assert!(mirror(author, &data).is_primary_given_up);
 }
 
-pub(super) fn keeps_a_former_copy(author: &mut Author) {
+fn keeps_a_former_copy(author: &mut Author) {
     let id: VolumeId = "wiki/data".parse().unwrap();
     let second = author.cluster.node_named(&"second".parse().unwrap()).unwrap().facts.id;
     let plan = MirrorPlan { secondary: Some(second), ..create_in_sync(author, &id, NodeId(2)) };
@@ -85,7 +94,7 @@ pub(super) fn keeps_a_former_copy(author: &mut Author) {
 }
 
 /// Of two new volumes, one still waits.
-pub(super) fn awaits_a_mirror(author: &mut Author) {
+fn awaits_a_mirror(author: &mut Author) {
     let project: ProjectName = "forum".parse().unwrap();
     let mut service = ServiceSpec::new(name(0), "r.test/forum:v1".parse().unwrap());
     service.availability = Some(Availability::High);
@@ -108,14 +117,26 @@ pub(super) fn awaits_a_mirror(author: &mut Author) {
     assert_eq!(author.cluster.volumes.values().filter(|volume| volume.awaits_mirror).count(), 1);
 }
 
-/// Imports a volume on the first node, and plans a mirror for it.
-fn create(author: &mut Author, id: &VolumeId, secondary: NodeId) -> MirrorPlan {
-    let primary = NodeId(1);
-    let import = begin(author, id, primary, TransferKind::Import);
+fn replaces_mirrored_data(author: &mut Author) {
+    let id: VolumeId = "notes/data".parse().unwrap();
+    create_in_sync(author, &id, NodeId(2));
+    import(author, &id);
+    assert!(author.cluster.leftovers.iter().any(|it| matches!(it.kind, LeftoverKind::Mirror { .. })));
+}
+
+/// Imports a volume on the first node.
+fn import(author: &mut Author, id: &VolumeId) {
+    let import = begin(author, id, NodeId(1), TransferKind::Import);
     let complete = TransferStep::Complete { paused_at: Some(author.cluster.time), bytes: Bytes(1) };
     for step in [TransferStep::Copied(Bytes(1)), TransferStep::Pause, complete] {
         author.writes(4, DataCommand::AdvanceTransfer(import, step).into());
     }
+}
+
+/// Imports a volume, and plans a mirror for it.
+fn create(author: &mut Author, id: &VolumeId, secondary: NodeId) -> MirrorPlan {
+    let primary = NodeId(1);
+    import(author, id);
 
     let plan = MirrorPlan { volumes: [id.name.clone()].into(), secondary: Some(secondary) };
     let key = MirrorKey(7 << 100);

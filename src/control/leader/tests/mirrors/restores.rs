@@ -11,6 +11,7 @@ fn restored() -> World {
     world.apply(DataCommand::AdvanceTransfer(restore, TransferStep::Copied(Bytes(1))).into()).unwrap();
     rest(&mut world);
     assert!(world.cluster.mirrors.is_empty());
+    assert_eq!(kept_mirror_copies(&world), [2, 2]);
 
     for leftover in world.cluster.leftovers.clone() {
         world.apply(DataCommand::ForgetLeftover(leftover).into()).unwrap();
