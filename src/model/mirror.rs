@@ -39,7 +39,7 @@ pub struct MirrorConnection {
     pub key: MirrorKey,
     pub own_address: IpAddr,
     pub peer_address: IpAddr,
-    /// True if the secondary's clean copies keep their metadata, so that only the later changes are sent.
+    /// True if the secondary's intact devices and clean copies keep their metadata, so that only the later changes are sent.
     pub resumes: bool,
 }
 

@@ -14,8 +14,9 @@
 //! 7. **A secondary with such writes doesn't leave.** It takes over, or a person decides.
 //! 8. **A primary whose disk has an earlier epoch doesn't start.** It was restored from a snapshot.
 //! 9. **A deposed primary kills its containers before it lets their writes end.** DRBD reports those as done.
-//! 10. **A copy that was shut down in sync gets only the later changes, but only in the next epoch.** No copy can have begun since,
-//!     because that needs the node's own request. A snapshot from before the shutdown isn't clean, and a later restore comes too late.
+//! 10. **A copy gets only the later changes if it has lost its connection or was shut down in sync, and only in the next epoch.** The
+//!     primary has one bitmap, which a copy to any node clears, and none can have begun since. A snapshot from before the shutdown
+//!     isn't clean, and a later restore comes too late.
 
 use mill_fsm::mirror::{MirrorPhase, MirrorStep, Pair};
 use mill_model::NodeId;
@@ -59,7 +60,7 @@ pub(super) enum Action {
     Close,
     Serve,
     Connect,
-    /// As [`Self::Connect`], for a secondary whose clean copies keep their metadata.
+    /// As [`Self::Connect`], for a secondary whose intact devices and clean copies keep their metadata.
     Resume,
     Release,
     Stop,
@@ -199,8 +200,11 @@ fn as_secondary(facts: &Facts<'_>) -> Action {
 
 /// In the phase [`MirrorPhase::Alone`], the primary's epoch is the one before the present.
 fn may_resume(facts: &Facts<'_>) -> bool {
-    facts.any_files(|files| files.is_clean)
-        && !facts.any_files(|files| files.is_clean && files.epoch != facts.pair.primary_epoch)
+    let with_metadata = facts.copies.iter().filter_map(|copy| {
+        copy.files.filter(|files| files.is_clean || copy.device.is_some_and(|it| it.link != Link::Closed))
+    });
+    let mut epochs = with_metadata.map(|files| files.epoch).peekable();
+    epochs.peek().is_some() && epochs.all(|epoch| epoch == facts.pair.primary_epoch)
 }
 
 /// Returns `None` if the secondary has a reason to leave its peer.

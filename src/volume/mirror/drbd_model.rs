@@ -138,10 +138,10 @@ impl Replica {
         self.is_clean = false;
     }
 
-    /// Gives a secondary a device, unless the present one has only lost its connection.
-    pub fn prepare_to_receive(&mut self, keeps_metadata: bool) {
+    /// Gives a secondary a device, unless it keeps a present one that has only lost its connection.
+    pub fn prepare_to_receive(&mut self, keeps_device: bool, keeps_metadata: bool) {
         let is_intact = self.link() != Link::Closed && !self.is_ahead && !self.has_disk(DiskState::Failed);
-        if !is_intact {
+        if !(keeps_device && is_intact) {
             self.device = Some(Device { is_new: !keeps_metadata, ..Device::NEW });
             self.is_ahead = false;
         }
@@ -181,6 +181,11 @@ impl Replica {
         self.has_gap |= self.has_all && !self.has_all_on_disk;
         self.has_all = self.has_all_on_disk;
         self.device = None;
+    }
+
+    /// The primary has sent its changes to another image, and its bitmap has forgotten them.
+    pub const fn miss_copy(&mut self) {
+        self.has_gap |= !self.has_all;
     }
 
     pub const fn miss_write(&mut self) {

@@ -143,6 +143,12 @@ impl World {
             note!(self, "the copy of {id} has {content:?}");
             self.here.volumes.entry(id.clone()).or_default().write(other.stamp, content);
         }
+        if received == Some(Content::Torn) {
+            for third in self.nodes().into_iter().filter(|third| ![here, node].contains(third)) {
+                self.visit(third);
+                self.here.marked.get_mut(id).into_iter().for_each(|image| image.replica.miss_copy());
+            }
+        }
         self.visit(here);
     }
 

@@ -127,8 +127,8 @@ impl MirrorDevice {
         self.flush_bypass().open(minor, &self.image)
     }
 
-    /// Gives a secondary a device that may be overwritten. It keeps the present one if that has only lost its connection, because the
-    /// primary then knows which blocks differ. With `resumes`, the same goes for the metadata of a clean copy.
+    /// Gives a secondary a device that may be overwritten. With `resumes`, the primary knows which blocks differ. A device that has
+    /// only lost its connection then stays, and a clean copy keeps its metadata.
     pub(in crate::volumes) fn prepare_to_receive(
         &self,
         copy: &MirrorCopy,
@@ -139,7 +139,7 @@ impl MirrorDevice {
         let is_intact = |it: Resource| {
             it.state.link != Link::Closed && it.is_ahead == Some(false) && it.state.disk != DiskState::Failed
         };
-        if !has_grown && drbd.resource(&self.name)?.is_some_and(is_intact) {
+        if resumes && !has_grown && drbd.resource(&self.name)?.is_some_and(is_intact) {
             return Ok(());
         }
         self.remove()?;

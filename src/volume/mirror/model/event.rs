@@ -32,6 +32,8 @@ pub(super) enum Fault {
     RestorePresentEpoch(usize),
     /// The node returns to the state of its last shutdown.
     RestoreShutdown(usize),
+    /// The primary fills the copy of a third node, which then leaves again.
+    VisitThirdNode(usize),
     ChangePlan,
     BeginSwitch,
 }
@@ -61,12 +63,14 @@ pub(super) enum Omission {
     ResumesContainers,
     /// Breaks rule 10.
     ResumesInAnyEpoch,
+    /// Breaks rule 10.
+    KeepsDeviceInAnyEpoch,
     /// The agreement accepts a request of any epoch.
     AcceptsLateRequests,
 }
 
 impl Omission {
-    pub(super) const ALL: [Self; 12] = [
+    pub(super) const ALL: [Self; 13] = [
         Self::StaysConnected,
         Self::KeepsCache,
         Self::IgnoresRefusal,
@@ -78,6 +82,7 @@ impl Omission {
         Self::IgnoresEarlierEpoch,
         Self::ResumesContainers,
         Self::ResumesInAnyEpoch,
+        Self::KeepsDeviceInAnyEpoch,
         Self::AcceptsLateRequests,
     ];
 }

@@ -63,6 +63,13 @@ fn node_that_has_shut_down_in_sync_keeps_its_metadata() {
     }
 }
 
+#[test]
+fn secondary_that_has_only_lost_its_connection_keeps_its_device() {
+    let broken = settle(World::new(None), None).after(Event::Fault(Fault::BreakConnection(0)));
+    let alone = settle(broken, Some(1)).after(Event::CatchUp(1));
+    assert!(alone.resumes(1));
+}
+
 /// Returns a sequence of events with the fewest faults that leads to a bad state.
 fn search(start: World, faults_max: u8, is_bad: impl Fn(&World) -> bool) -> Option<Vec<Event>> {
     let mut origins: BTreeMap<u64, Option<(u64, Event)>> = BTreeMap::new();

@@ -105,8 +105,7 @@ impl World {
                     let is_lost = target.has_all && !source.has_all;
                     target.miss_write();
                     self.has_lost_a_write |= is_lost;
-                    // The primary's bitmap forgets the blocks that it sends.
-                    self.snapshot.iter_mut().for_each(|(_, copy)| copy.has_gap |= !copy.has_all);
+                    self.snapshot.iter_mut().for_each(|(_, copy)| copy.miss_copy());
                 }
             }
             Event::FinishCopy(node) => {
@@ -180,6 +179,8 @@ impl World {
             is_in_sync && own.is_connected() && peer.is_connected() && peer.has_disk(DiskState::Complete);
         let has_copy = peer.has_all && (!is_primary || self.pair.primary_epoch > MirrorEpoch(0));
         let has_snapshot = self.snapshot.is_some_and(|(of, _)| of == node);
+        let is_alone =
+            self.pair.phase == MirrorPhase::Alone && own.link() == Link::Closed && self.can_write(node);
         let possible = [
             (may_fail, Fault::PowerCut(node)),
             (may_fail && own.is_connected(), Fault::Reboot(node)),
@@ -190,6 +191,7 @@ impl World {
             (may_fail && has_copy && (is_covered || self.faults > 0), Fault::RestoreEarlierEpoch(node)),
             (may_fail && is_covered, Fault::RestorePresentEpoch(node)),
             (may_fail && !is_primary && has_copy && has_snapshot, Fault::RestoreShutdown(node)),
+            (is_primary && is_alone && self.daemons[node].action.is_none(), Fault::VisitThirdNode(node)),
             (is_primary && self.wish == Wish::None, Fault::ChangePlan),
             (is_primary && self.wish == Wish::None && is_in_sync, Fault::BeginSwitch),
         ];
@@ -294,8 +296,12 @@ impl World {
 
     fn receive(&mut self, node: usize, epoch: MirrorEpoch, resumes: bool) {
         let always_keeps = self.omits(Omission::KeepsMetadata);
+        let keeps_device = resumes || self.omits(Omission::KeepsDeviceInAnyEpoch);
         let own = &mut self.copies[node];
-        own.prepare_to_receive(resumes && own.is_clean || always_keeps && own.epoch > MirrorEpoch(0));
+        own.prepare_to_receive(
+            keeps_device,
+            resumes && own.is_clean || always_keeps && own.epoch > MirrorEpoch(0),
+        );
         own.connect(epoch);
     }
 
@@ -353,6 +359,16 @@ impl World {
                 self.boot(node);
                 self.copies[node] = Replica { epoch: self.copies[node].epoch, ..Replica::new(false) };
                 self.reverted = Some(node).filter(|_| self.pair.primary == id(node));
+            }
+            Fault::VisitThirdNode(node) => {
+                self.copies[1 - node].miss_copy();
+                self.snapshot.iter_mut().for_each(|(_, copy)| copy.miss_copy());
+                // Each change of the secondary begins an epoch.
+                for _ in 0..2 {
+                    self.copies[node].mark(self.pair.epoch);
+                    self.commit(node, MirrorStep::ContinueAlone, self.pair);
+                }
+                self.daemons[node].view = Some(self.pair);
             }
             Fault::ChangePlan => self.wish = Wish::NewPlan,
             Fault::BeginSwitch => self.wish = Wish::Switch,

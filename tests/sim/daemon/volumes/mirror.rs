@@ -183,10 +183,8 @@ impl World {
         let has_grown = self.enlarge_image(copy)?;
         let size = self.image_size(id, copy.stamp).unwrap_or_default();
         let image = self.mark(copy, false);
-        if has_grown {
-            image.replica.lose_link(Link::Closed);
-        }
-        image.replica.prepare_to_receive(connection.resumes && image.replica.is_clean && !has_grown);
+        let resumes = connection.resumes && !has_grown;
+        image.replica.prepare_to_receive(resumes, resumes && image.replica.is_clean);
         image.capacity = size;
         image.is_empty = is_created && copy.new_in.is_some();
         self.connect_copy(copy, connection)

@@ -194,6 +194,7 @@ impl World {
         if let Some(image) = self.here.marked.get_mut(id) {
             image.replica.has_all = true;
             image.replica.has_all_on_disk = true;
+            image.replica.has_gap = false;
         }
         self.visit(here);
         match content {
