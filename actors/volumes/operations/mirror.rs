@@ -39,6 +39,7 @@ pub(super) async fn execute(volumes: &dyn Volumes, operation: MirrorOperation) -
         MirrorOperation::Resize(copy) => volumes.resize_copy(copy).await,
         MirrorOperation::Expand(id) => volumes.expand_copy(id).await,
         MirrorOperation::Release(ids) => {
+            run_all(ids.iter().map(|id| volumes.unmount_copy(id)).collect()).await.map_err(failed)?;
             run_all(ids.iter().map(|id| volumes.release_copy(id)).collect()).await
         }
         MirrorOperation::Stop(ids) => run_all(ids.iter().map(|id| volumes.stop_copy(id)).collect()).await,

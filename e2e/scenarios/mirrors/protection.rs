@@ -119,9 +119,12 @@ fn continues_with_a_full_disk(shop: &mut Shop, roles: Roles) -> Result<(), Faile
 fn halts_without_losing_its_cache(shop: &Shop, roles: Roles) -> Result<(), Failed> {
     let primary = &shop.guests[roles.primary];
     until("the uploads run", RECOVERS_WITHIN, || primary.shell("pgrep -f stubborn$").map(PollResult::Yes))?;
-    halt(primary, &format!("echo uploaded >{FILES}/upload"))?;
+    // It takes longer to write than the secondary takes to notice that the first volume is released.
+    halt(primary, &format!("(head -c 60M /dev/urandom; echo uploaded) >{FILES}/upload"))?;
     until("the secondary has the file that was only in the cache", RECOVERS_WITHIN, || {
-        shop.guests[roles.secondary].shell(&format!("grep -x uploaded {FILES}/upload")).map(PollResult::Yes)
+        shop.guests[roles.secondary]
+            .shell(&format!("tail -c 9 {FILES}/upload | grep -x uploaded"))
+            .map(PollResult::Yes)
     })?;
     shop.is_served_by(roles.secondary)
 }

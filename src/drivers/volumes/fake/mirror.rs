@@ -70,6 +70,10 @@ impl MirroredCopies for FakeVolumes {
         Err(unsupported())
     }
 
+    async fn unmount_copy(&self, _: &VolumeId) -> Result<(), VolumeError> {
+        Err(unsupported())
+    }
+
     async fn release_copy(&self, _: &VolumeId) -> Result<(), VolumeError> {
         Err(unsupported())
     }

@@ -63,7 +63,7 @@ impl MirrorDevice {
         let files = self.read_files(copy, resource.as_ref());
         Ok(CopyState {
             files: files.ok(),
-            waiting_io: resource.as_ref().and_then(|_| self.flush_bypass().waiting_io()),
+            waiting_io: resource.as_ref().and_then(|_| self.waiting_io()),
             device: resource.as_ref().map(|resource| resource.state),
             remaining: resource.map(|resource| resource.out_of_sync).unwrap_or_default(),
         })
@@ -242,13 +242,25 @@ impl MirrorDevice {
         }
     }
 
-    /// Writes the cached changes through the device, unmounts the volume, and makes the device secondary.
-    pub(in crate::volumes) fn release(&self) -> io::Result<()> {
-        let Some((drbd, Resource { minor: Some(minor), .. })) = self.find()? else { return Ok(()) };
+    /// Writes the cached changes through the device, and unmounts the volume.
+    pub(in crate::volumes) fn write_and_unmount(&self) -> io::Result<()> {
+        if self.resource()?.is_none_or(|resource| resource.minor.is_none()) {
+            return Ok(());
+        }
         if self.mapped()?.is_some() && self.point.exists() {
             rustix::fs::syncfs(File::open(&self.point)?)?;
         }
-        self.unmount()?;
+        self.unmount()
+    }
+
+    /// As [`CopyState::waiting_io`].
+    pub(in crate::volumes) fn waiting_io(&self) -> Option<u64> {
+        self.flush_bypass().waiting_io()
+    }
+
+    /// Makes the device secondary. Fails while the volume is mounted.
+    pub(in crate::volumes) fn release(&self) -> io::Result<()> {
+        let Some((drbd, Resource { minor: Some(minor), .. })) = self.find()? else { return Ok(()) };
         retry_while_busy(|| self.flush_bypass().remove().and_then(|()| drbd.demote(minor)))
     }
 

@@ -70,7 +70,10 @@ pub trait MirroredCopies {
     /// Gives a primary's file system the size of its device: now if it is mounted, else at its next mount.
     async fn expand_copy(&self, volume: &VolumeId) -> Result<(), VolumeError>;
 
-    /// Writes a volume's cached changes, unmounts it, and makes its copy secondary. It stays connected.
+    /// Writes a volume's cached changes through its device, and unmounts it. That may take any time while it makes progress.
+    async fn unmount_copy(&self, volume: &VolumeId) -> Result<(), VolumeError>;
+
+    /// Makes an unmounted copy secondary. Its peer then takes over all volumes of the mirror, so all must be unmounted first.
     async fn release_copy(&self, volume: &VolumeId) -> Result<(), VolumeError>;
 
     /// Kills the containers that have a volume mounted, fails all further I/O, and removes its devices.

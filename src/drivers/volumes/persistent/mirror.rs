@@ -26,8 +26,9 @@ use crate::volumes::mirror::{self, Mark, MirrorDevice};
 use crate::volumes::{MirroredCopies, VolumeError, copies, stamp, system};
 use crate::{error_chain, host};
 
-/// Time for writing a volume's cache. If the peer fails meanwhile, that hangs until the caller has acted on the failure.
-const RELEASE_WITHIN: Duration = Duration::from_secs(10);
+/// Time for which writing a volume's cache may make no progress. If the peer fails meanwhile, that hangs until the caller has acted on
+/// the failure.
+const UNMOUNT_STALLS_AFTER: Duration = Duration::from_secs(10);
 
 /// Time for ending a connection or a device. Both write to the disk, and their caller has to report one that hangs.
 const DISK_ANSWERS_WITHIN: Duration = Duration::from_secs(30);
@@ -55,8 +56,14 @@ impl LocalVolumes {
             }
         }
         for id in self.marked_copies().keys() {
-            if let Err(error) = self.release_copy(id).await {
+            if let Err(error) = self.unmount_copy(id).await {
                 warn!(volume = %id, error = error_chain(&error), "a volume is stopped with unwritten changes");
+                in_sync.retain(|other| other != id);
+            }
+        }
+        for id in self.marked_copies().keys() {
+            if let Err(error) = self.release_copy(id).await {
+                warn!(volume = %id, error = error_chain(&error), "a volume can't be handed over");
                 in_sync.retain(|other| other != id);
             }
         }
@@ -226,18 +233,30 @@ impl MirroredCopies for LocalVolumes {
         self.detached(expand).await
     }
 
+    async fn unmount_copy(&self, id: &VolumeId) -> Result<(), VolumeError> {
+        let volume = self.volume(id);
+        let own = Arc::clone(&volume);
+        let mut unmount = tokio::spawn(async move {
+            let _turn = own.turn.lock().await;
+            own.on_mirror("unmount", |device, _| device.write_and_unmount()).await
+        });
+
+        let progress = || volume.on_mirror("look at", |device, _| Ok(device.waiting_io()));
+        let mut before = progress().await?;
+        loop {
+            if let Ok(ended) = timeout(UNMOUNT_STALLS_AFTER, &mut unmount).await {
+                return ended.map_err(|error| system("unmount", &volume.point)(io::Error::other(error)))?;
+            }
+            let now = progress().await?;
+            if std::mem::replace(&mut before, now) == now {
+                return Err(system("unmount", &volume.point)(io::ErrorKind::TimedOut.into()));
+            }
+        }
+    }
+
     async fn release_copy(&self, id: &VolumeId) -> Result<(), VolumeError> {
         let volume = self.volume(id);
-        let point = volume.point.clone();
-        let release = tokio::spawn(async move {
-            let _turn = volume.turn.lock().await;
-            volume.on_mirror("hand over", |device, _| device.release()).await
-        });
-        match timeout(RELEASE_WITHIN, release).await {
-            Ok(Ok(result)) => result,
-            Ok(Err(error)) => Err(system("hand over", &point)(io::Error::other(error))),
-            Err(_) => Err(system("hand over", &point)(io::ErrorKind::TimedOut.into())),
-        }
+        self.unless_disk_hangs(volume.on_mirror("hand over", |device, _| device.release())).await
     }
 
     async fn stop_copy(&self, id: &VolumeId) -> Result<(), VolumeError> {
