@@ -54,6 +54,8 @@ pub struct CopyState {
     pub remaining: Bytes,
     /// `Some` while requests to a mounted volume are waiting. The number changes when they make progress.
     pub waiting_io: Option<u64>,
+    /// The amount that the device has received from its peer. The counter may start again.
+    pub received: Bytes,
 }
 
 /// The part of a copy's state that survives a boot.

@@ -57,6 +57,7 @@ impl Replica {
     pub fn inspect(&self) -> CopyState {
         CopyState {
             waiting_io: None,
+            received: Bytes(0),
             files: Some(CopyFiles {
                 size: Some(Bytes(1)),
                 epoch: self.epoch,

@@ -56,8 +56,13 @@ mod tests {
             Some(DeviceState { is_primary: true, is_frozen, disk: DiskState::Complete, link: Link::Waiting });
         let mut watch = HangWatch::default();
         for second in seconds {
-            let state =
-                CopyState { files: None, device, remaining: Bytes(0), waiting_io: waiting_io(second) };
+            let state = CopyState {
+                files: None,
+                device,
+                remaining: Bytes(0),
+                received: Bytes(0),
+                waiting_io: waiting_io(second),
+            };
             watch.observe(&[CopyState { waiting_io: None, ..state }, state], Duration::from_secs(second));
         }
         watch.is_hung()

@@ -7,6 +7,7 @@ mod decision;
 pub mod drbd_model;
 mod growth;
 mod hang;
+mod inflow;
 #[cfg(test)]
 mod model;
 mod schedule;

@@ -10,12 +10,13 @@ use mill_fsm::transfer::TransferState;
 use mill_model::mirror::{
     CopyFiles, CopyState, DiskState, Link, MirrorConnection, MirrorCopy, MirrorEpoch, MirrorId,
 };
-use mill_model::{NodeId, Phase};
+use mill_model::{Bytes, NodeId, Phase};
 
 use super::MirrorOperation;
 use super::connection::ConnectionWatch;
 use super::decision::{Action, Facts, Memory, Obstacle, decide};
 use super::hang::{HUNG_AFTER, HangWatch};
+use super::inflow::InflowWatch;
 use crate::context::Context;
 use crate::operation::{ErrorKind, Operation, OperationError, Reply};
 use crate::runner::{Next, Procedure, Recovery};
@@ -26,8 +27,11 @@ const INSPECTION_INTERVAL: Duration = Duration::from_millis(500);
 /// The longest pause after a failure. Writes may be waiting for the next attempt.
 const RETRY_WITHIN: Duration = Duration::from_secs(5);
 
-/// Time in which `mill halt` writes a volume's cache and hands it over, after its containers have ended.
+/// Time in which `mill halt` begins to write a volume's cache, after its containers have ended.
 const HALT_WITHIN: Duration = Duration::from_secs(20);
+
+/// The same time while writes keep arriving. They may also come from containers that run on without their daemon.
+const BUSY_HALT_WITHIN: Duration = Duration::from_secs(10 * 60);
 
 /// Steps in which the progress of a copy is reported. Each is an entry in the log.
 const PROGRESS_STEP_PERCENT: u64 = 10;
@@ -44,6 +48,7 @@ pub(super) struct Side {
     misfit: Option<String>,
     connection: ConnectionWatch,
     hang: HangWatch,
+    inflow: InflowWatch,
 }
 
 enum Step {
@@ -85,6 +90,7 @@ impl Side {
             misfit: None,
             connection: ConnectionWatch::default(),
             hang: HangWatch::default(),
+            inflow: InflowWatch::default(),
         }
     }
 
@@ -105,6 +111,7 @@ impl Side {
         }
         let states = &member_states(mirror, seen);
         self.hang.observe(states, context.uptime);
+        self.inflow.observe(Bytes(states.iter().map(|state| state.received.0).sum()), context.uptime);
         let links: Vec<Link> = states.iter().filter_map(|state| Some(state.device?.link)).collect();
         let Some(is_overdue) = self.connection.observe(mirror.pair, &links, context.uptime, seen.has_leader)
         else {
@@ -122,7 +129,7 @@ impl Side {
             needs_change: cluster.mirror_needs_change(mirror),
             is_handing_over: switch.is_some_and(|it| cluster.transfer_users(it).next().is_none()),
             may_take_over,
-            is_overdue: is_overdue || may_take_over && is_abandoned(context, mirror, &links),
+            is_overdue: is_overdue || may_take_over && is_abandoned(context, mirror, &links, &self.inflow),
         });
         let action = unless_leftovers(context, mirror, states, action);
         self.misfit = misfit(context, mirror, seen);
@@ -380,12 +387,13 @@ fn peer_of(context: &Context<'_>, mirror: &Mirror) -> Option<NodeId> {
 
 /// Returns true on a secondary if the cluster has given up the primary, or the containers on it. While the primary's kernel still answers,
 /// they may be shutting down without their daemon, and their last writes are still in its cache.
-fn is_abandoned(context: &Context<'_>, mirror: &Mirror, links: &[Link]) -> bool {
+fn is_abandoned(context: &Context<'_>, mirror: &Mirror, links: &[Link], inflow: &InflowWatch) -> bool {
     let cluster = context.cluster;
+    let halt_within = if inflow.is_quiet() { HALT_WITHIN } else { BUSY_HALT_WITHIN };
     let is_connected = links.iter().all(|link| matches!(link, Link::Connected { .. }));
     let has_had_time = |user: &Alloc| {
         let grace = cluster.runnables.get(&user.version.hash).map(|it| it.container().stop.grace);
-        user.status.since.after(grace.unwrap_or_default()).after(HALT_WITHIN) <= context.now
+        user.status.since.after(grace.unwrap_or_default()).after(halt_within) <= context.now
     };
     let is_lost = |user: &Alloc| user.status.phase == Phase::Lost && (!is_connected || has_had_time(user));
     mirror.is_in_sync()

@@ -65,6 +65,7 @@ impl MirrorDevice {
             files: files.ok(),
             waiting_io: resource.as_ref().and_then(|_| self.waiting_io()),
             device: resource.as_ref().map(|resource| resource.state),
+            received: resource.as_ref().map(|resource| resource.received).unwrap_or_default(),
             remaining: resource.map(|resource| resource.out_of_sync).unwrap_or_default(),
         })
     }

@@ -82,6 +82,7 @@ impl World {
             device: image.and_then(|it| it.replica.state()),
             remaining: Bytes(0),
             waiting_io: None,
+            received: Bytes(0),
         }
     }
 

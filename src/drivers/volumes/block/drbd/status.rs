@@ -13,6 +13,7 @@ const STATE_BITS: u16 = 2;
 const CAPACITY: u16 = 3;
 const IDENTIFIERS: u16 = 7;
 const BLOCKS_OUT_OF_SYNC: u16 = 10;
+const SECTORS_RECEIVED: u16 = 16;
 
 /// Values in `union drbd_state` (linux/drbd.h).
 const ROLE_PRIMARY: u32 = 1;
@@ -34,6 +35,7 @@ pub(in crate::volumes) struct Resource {
     pub(in crate::volumes) state: DeviceState,
     pub(in crate::volumes) size: Bytes,
     pub(in crate::volumes) out_of_sync: Bytes,
+    pub(in crate::volumes) received: Bytes,
     /// True if DRBD calls the connected peer up to date, but knows of blocks that differ.
     pub(in crate::volumes) has_differences: bool,
     pub(in crate::volumes) is_verifying: bool,
@@ -64,6 +66,7 @@ impl Resource {
             state: device_state(bits, has_differences),
             size: Bytes(number(CAPACITY).saturating_mul(super::super::SECTOR_BYTES)),
             out_of_sync,
+            received: Bytes(number(SECTORS_RECEIVED).saturating_mul(super::super::SECTOR_BYTES)),
             has_differences,
             is_verifying: VERIFYING.contains(&connection(bits)),
             is_ahead: attribute(state, IDENTIFIERS).map(metadata::has_bitmap_identifier),
