@@ -39,7 +39,9 @@ pub(super) fn run(_: &Machine, guests: Vec<Guest>) -> Result<(), Failed> {
     halts_without_losing_its_cache(&shop, roles)?;
     catches_up_after_a_reboot(&mut shop, roles.primary)?;
     halt(&shop.guests[roles.primary], "true")?;
-    catches_up_after_a_reboot(&mut shop, roles.primary)
+    catches_up_after_a_reboot(&mut shop, roles.primary)?;
+    let roles = shop.recover()?;
+    keeps_its_cache_if_the_secondary_halts_first(&mut shop, roles)
 }
 
 /// A service that shares a volume of the database, has a new one, and takes 10 s to stop.
@@ -140,12 +142,35 @@ fn catches_up_after_a_reboot(shop: &mut Shop, node: usize) -> Result<(), Failed>
     has_equal_images(shop, roles)
 }
 
+/// Without its daemon, the primary can't ask to continue alone.
+fn keeps_its_cache_if_the_secondary_halts_first(shop: &mut Shop, roles: Roles) -> Result<(), Failed> {
+    let (primary, secondary) = (&shop.guests[roles.primary], &shop.guests[roles.secondary]);
+    end_daemon(secondary)?;
+    end_daemon(primary)?;
+    primary.shell(&format!("echo last >{FILES}/last"))?;
+    secondary.shell(r#""$BINARY" halt"#)?;
+    primary.shell(r#""$BINARY" halt"#)?;
+    shop.guests[roles.primary].cut_power()?;
+    shop.guests[roles.secondary].cut_power()?;
+
+    let roles = shop.recover()?;
+    until("the file that was only in the cache is there", RECOVERS_WITHIN, || {
+        shop.guests[roles.primary].shell(&format!("grep -x last {FILES}/last")).map(PollResult::Yes)
+    })
+    .map(drop)
+}
+
 /// Ends the daemon, runs a last command, and stops the node's containers and volumes.
 fn halt(node: &Guest, last_command: &str) -> Result<(), Failed> {
+    end_daemon(node)?;
+    node.shell(&format!(r#"{last_command} && "$BINARY" halt"#)).map(drop)
+}
+
+fn end_daemon(node: &Guest) -> Result<(), Failed> {
     // The daemon's parent would start it again.
     node.shell(r#"kill -9 $(ps -o ppid= -p "$(cat /run/daemon.pid)"); kill $(cat /run/daemon.pid)"#)?;
     until("the daemon has ended", RECOVERS_WITHIN, || {
         node.shell("! kill -0 $(cat /run/daemon.pid)").map(PollResult::Yes)
-    })?;
-    node.shell(&format!(r#"{last_command} && "$BINARY" halt"#)).map(drop)
+    })
+    .map(drop)
 }

@@ -267,14 +267,14 @@ impl MirrorDevice {
 
     /// Kills the volume's containers, and ends their I/O. No write that begins later can succeed.
     pub(in crate::volumes) fn fail(&self, cgroup_parent: &str) -> io::Result<()> {
-        let Some((drbd, resource)) = self.find()? else { return Ok(()) };
-        drbd.disconnect(&resource)?;
-        let Some(minor) = resource.minor.filter(|_| resource.state.is_primary) else { return Ok(()) };
-        if let Some(mapped) = self.mapped()? {
-            users::kill(cgroup_parent, &mapped.number()?)?;
-        }
+        let Some((drbd, minor)) = self.isolate(cgroup_parent)? else { return Ok(()) };
         drbd.fail_disk(minor)?;
         drbd.resume(minor)
+    }
+
+    /// Kills the volume's containers, and lets their writes reach this disk.
+    pub(in crate::volumes) fn resume_without_users(&self, cgroup_parent: &str) -> io::Result<()> {
+        self.isolate(cgroup_parent)?.map_or(Ok(()), |(drbd, minor)| drbd.resume(minor))
     }
 
     /// Unmounts the volume without writing anything more, and removes the devices.
@@ -297,6 +297,17 @@ impl MirrorDevice {
 
     pub(super) fn metadata_path(&self) -> PathBuf {
         self.point.with_extension("drbd")
+    }
+
+    /// Ends the connection. If the device is primary, also kills the volume's containers, and returns its minor number.
+    fn isolate(&self, cgroup_parent: &str) -> io::Result<Option<(Drbd, u32)>> {
+        let Some((drbd, resource)) = self.find()? else { return Ok(None) };
+        drbd.disconnect(&resource)?;
+        let Some(minor) = resource.minor.filter(|_| resource.state.is_primary) else { return Ok(None) };
+        if let Some(mapped) = self.mapped()? {
+            users::kill(cgroup_parent, &mapped.number()?)?;
+        }
+        Ok(Some((drbd, minor)))
     }
 
     fn find(&self) -> io::Result<Option<(Drbd, Resource)>> {

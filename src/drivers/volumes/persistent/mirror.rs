@@ -56,9 +56,12 @@ impl LocalVolumes {
             }
         }
         for id in self.marked_copies().keys() {
-            if let Err(error) = self.unmount_copy(id).await {
+            if self.unmount_copy(id).await.is_ok() {
+                continue;
+            }
+            in_sync.retain(|other| other != id);
+            if let Err(error) = self.unmount_alone(id).await {
                 warn!(volume = %id, error = error_chain(&error), "a volume is stopped with unwritten changes");
-                in_sync.retain(|other| other != id);
             }
         }
         for id in self.marked_copies().keys() {
@@ -79,6 +82,16 @@ impl LocalVolumes {
                 warn!(volume = %id, error = error_chain(&error), "a mirror can't be stopped");
             }
         }
+    }
+
+    /// Writes a frozen volume's cache to this disk only, as when its peer has shut down first. No client hears of those writes, so they
+    /// need no permission. The copy is compared in full before the mirror is in sync again.
+    async fn unmount_alone(&self, id: &VolumeId) -> Result<(), VolumeError> {
+        let parent = self.cgroup_parent.clone();
+        let volume = self.volume(id);
+        let resume = volume.on_mirror("resume", move |device, _| device.resume_without_users(&parent));
+        self.unless_disk_hangs(resume).await?;
+        self.unmount_copy(id).await
     }
 
     /// Lists the marked copies that have a device. It blocks.
