@@ -72,7 +72,9 @@ pub(crate) async fn run(config: &NodeConfig) -> Result<Exit, CliError> {
             exit = Exit::Failed;
         }
     }
-    volumes.stop_mirrors().await;
+    if !volumes.stop_mirrors().await {
+        exit = Exit::Failed;
+    }
     volumes.unmount_all().map_err(|error| failed("a volume stays mounted").source(&error))?;
     Ok(exit)
 }

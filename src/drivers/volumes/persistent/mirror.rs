@@ -47,7 +47,9 @@ pub(super) fn read_marks(directory: &Path) -> BTreeMap<VolumeId, Option<Timestam
 
 impl LocalVolumes {
     /// Stops the mirrors of a machine that goes down, so that their peers needn't wait for it, and no unmount hangs on a frozen device.
-    pub async fn stop_mirrors(&self) {
+    /// Returns false if a volume's cache couldn't be written.
+    pub async fn stop_mirrors(&self) -> bool {
+        let mut is_written = true;
         // A peer disconnects all volumes as soon as the first is released.
         let mut in_sync = vec![];
         for id in self.marked_copies().into_keys() {
@@ -62,6 +64,7 @@ impl LocalVolumes {
             in_sync.retain(|other| other != id);
             if let Err(error) = self.unmount_alone(id).await {
                 warn!(volume = %id, error = error_chain(&error), "a volume is stopped with unwritten changes");
+                is_written = false;
             }
         }
         for id in self.marked_copies().keys() {
@@ -82,6 +85,7 @@ impl LocalVolumes {
                 warn!(volume = %id, error = error_chain(&error), "a mirror can't be stopped");
             }
         }
+        is_written
     }
 
     /// Writes a frozen volume's cache to this disk only, as when its peer has shut down first. No client hears of those writes, so they
