@@ -14,7 +14,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use mill_model::node::NodeFacts;
-use mill_model::{Labels, MeshPeer, NodeId, NodeName, Resources, Timestamp, TokenId};
+use mill_model::{Bytes, Labels, MeshPeer, NodeId, NodeName, Resources, Timestamp, TokenId};
 use sha2::{Digest as _, Sha256};
 
 use crate::cluster::Cluster;
@@ -43,6 +43,8 @@ pub struct Node {
     pub subnet: Option<ipnet::Ipv4Net>,
     /// The container address that was assigned last. The search for the next one begins after it.
     pub last_address: Option<Ipv4Addr>,
+    /// The disk space that it has for further mirrors, as last reported.
+    pub volume_room: Option<Bytes>,
 }
 
 impl Node {

@@ -4,7 +4,7 @@ use mill_api::mirrors::MirrorStatus;
 use mill_api::status::Alarm;
 use mill_api::why::Reason;
 use mill_control::leader::disks::is_away;
-use mill_control::leader::mirrors::{LACKS_DRBD, choose_secondary};
+use mill_control::leader::mirrors::{LACKS_DRBD, choose_secondary, choose_successor};
 use mill_control::leader::transfers::group_of;
 use mill_fsm::mirror::{Growth, GrowthPhase, Mirror, MirrorPhase, OldCopy};
 use mill_fsm::transfer::TransferState;
@@ -78,7 +78,7 @@ fn successor(view: &View<'_>, mirror: &Mirror, id: &VolumeId) -> Option<Result<N
         return Some(Err(format!("{} is down", cluster.volumes.get(id)?.node_name)));
     }
     let choose = || {
-        choose_secondary(cluster, &view.down, (&id.project, &group_of(cluster, id)), |node| {
+        choose_successor(cluster, &view.down, (&id.project, &group_of(cluster, id)), |node| {
             !mirror.pair.has(node)
         })
     };

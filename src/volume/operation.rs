@@ -233,6 +233,8 @@ pub enum Reply {
     /// In the order of the request.
     Copies(Vec<CopyState>),
     Uses(Vec<VolumeUse>),
+    /// `None` if the disk's size is unknown.
+    Room(Option<Bytes>),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Error)]

@@ -2,7 +2,7 @@
 
 use futures::future::{BoxFuture, join_all};
 use mill_drivers::volumes::{VolumeError, Volumes};
-use mill_model::VolumeId;
+use mill_model::{Bytes, VolumeId};
 use mill_volume::{MirrorOperation, OperationResult, Reply, VolumeUse};
 use tracing::info;
 
@@ -19,6 +19,7 @@ pub(super) async fn execute(volumes: &dyn Volumes, operation: MirrorOperation) -
             return Ok(Reply::Copies(states));
         }
         MirrorOperation::Measure(ids) => return Ok(Reply::Uses(measure(volumes, ids).await)),
+        MirrorOperation::MeasureRoom => return Ok(Reply::Room(measure_room(volumes).await)),
         MirrorOperation::Close(copies, epoch) => {
             run_all(copies.iter().map(|it| volumes.close_copy(it, *epoch)).collect()).await
         }
@@ -53,6 +54,13 @@ pub(super) async fn execute(volumes: &dyn Volumes, operation: MirrorOperation) -
 /// Runs all changes at once, and returns the first error.
 async fn run_all(changes: Vec<BoxFuture<'_, Result<(), VolumeError>>>) -> Result<(), VolumeError> {
     join_all(changes).await.into_iter().collect()
+}
+
+async fn measure_room(volumes: &dyn Volumes) -> Option<Bytes> {
+    let free = volumes.room().await?;
+    let copies = volumes.replaced().await.unwrap_or_default();
+    let reclaimable = copies.iter().filter_map(|copy| copy.reclaimable);
+    Some(Bytes(reclaimable.fold(free.0, |sum, bytes| sum.saturating_add(bytes.0))))
 }
 
 async fn measure(volumes: &dyn Volumes, ids: &[VolumeId]) -> Vec<VolumeUse> {

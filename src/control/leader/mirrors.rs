@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use mill_fsm::mirror::Mirror;
 use mill_fsm::{Cluster, Project};
+use mill_model::text::space;
 use mill_model::{NodeId, ProjectName, Timestamp, VolumeId};
 use mill_scheduler::NodeMismatch;
 
@@ -14,7 +15,7 @@ use self::plan::Planner;
 use super::fetches::want;
 use super::placement::coming_spec;
 use super::standbys::can_take_over;
-use super::transfers::{VolumeGroup, choose_node_with, describe_refusal, group_of, pass_over};
+use super::transfers::{VolumeGroup, choose_node_with, describe_refusal, group_of, ids_of, pass_over};
 use super::{Decision, DownNodes, LeaderInput, mirror_room};
 
 /// The reason for which a node can't have a mirror.
@@ -31,17 +32,43 @@ pub(super) fn replacement_time(mirror: &Mirror, node: NodeId, idle: &DownNodes) 
 }
 
 /// Returns a node for the second copy of some volumes among those that `is_candidate` accepts, or each node's reason.
+///
+/// It takes a node that seems to lack the disk space if there is no other, because that node's report may be old.
 pub fn choose_secondary(
     cluster: &Cluster,
     down: &DownNodes,
-    (project, volumes): (&ProjectName, &VolumeGroup),
+    group: (&ProjectName, &VolumeGroup),
     is_candidate: impl Fn(NodeId) -> bool,
+) -> Result<NodeId, String> {
+    choose_successor(cluster, down, group, &is_candidate)
+        .or_else(|_| choose_unless(cluster, down, group, &|node| pass_over(!is_candidate(node))))
+}
+
+/// As [`choose_secondary`], but only among the nodes that have the disk space. A copy that works is given up for no other.
+pub fn choose_successor(
+    cluster: &Cluster,
+    down: &DownNodes,
+    group: (&ProjectName, &VolumeGroup),
+    is_candidate: impl Fn(NodeId) -> bool,
+) -> Result<NodeId, String> {
+    choose_unless(cluster, down, group, &|node| {
+        let missing = || cluster.missing_room(node, ids_of(group));
+        pass_over(!is_candidate(node))
+            .or_else(|| Some(format!("it lacks {} of disk space", space(missing()?.0))))
+    })
+}
+
+fn choose_unless(
+    cluster: &Cluster,
+    down: &DownNodes,
+    (project, volumes): (&ProjectName, &VolumeGroup),
+    veto: &dyn Fn(NodeId) -> Option<String>,
 ) -> Result<NodeId, String> {
     let spec = coming_spec(cluster, project);
     let first = volumes.keys().next().and_then(|name| cluster.volumes.get(&VolumeId::new(project, name)));
     let has_other_sectors = |node| first.is_some_and(|volume| !cluster.have_equal_sectors(volume.node, node));
     choose_node_with(cluster, down, (project, volumes), &|node| {
-        let veto = pass_over(!is_candidate(node.id))
+        let veto = veto(node.id)
             .or_else(|| (!cluster.can_mirror(node.id)).then(|| LACKS_DRBD.to_owned()))
             .or_else(|| has_other_sectors(node.id).then(|| "its disk has another sector size".to_owned()))
             .or_else(|| node.unready.map(|it| NodeMismatch::Unready(it).to_string()));

@@ -47,6 +47,7 @@ impl Cluster {
             && node != primary
             && self.can_mirror(node)
             && self.have_equal_sectors(primary, node)
+            && self.missing_room(node, mirror.volume_ids()).is_none()
             && mirror.plan.volumes.iter().eq(mirror.volumes.keys())
     }
 

@@ -57,6 +57,9 @@ impl Cluster {
             MirrorCommand::EndWait(id) => {
                 self.volumes.get_mut(&id).ok_or(DataRefusal::Overtaken)?.awaits_mirror = false;
             }
+            MirrorCommand::ReportRoom(node, room) => {
+                self.nodes.get_mut(&node).ok_or(DataRefusal::Overtaken)?.volume_room = room;
+            }
         }
         Ok(CommandOutput::Plain)
     }

@@ -48,6 +48,7 @@ impl Cluster {
             keeps_volumes: false,
             subnet: None,
             last_address: None,
+            volume_room: None,
         };
         self.nodes.insert(id, node);
         self.next_node = self.next_node.max(id.next());
@@ -91,6 +92,7 @@ impl Cluster {
             keeps_volumes: false,
             subnet: None,
             last_address: None,
+            volume_room: None,
         };
         self.next_node = id.next();
         self.nodes.insert(id, node);

@@ -169,7 +169,8 @@ impl DataCommand {
                 | MirrorCommand::Shrink { .. }
                 | MirrorCommand::AdvanceGrowth { .. }
                 | MirrorCommand::GiveUp { .. }
-                | MirrorCommand::EndWait(_),
+                | MirrorCommand::EndWait(_)
+                | MirrorCommand::ReportRoom(..),
             ) => MIRROR_CHANGES,
             Self::Mirror(_) => MIRRORS,
             Self::BeginTransfer(new) if new.from() == Some(new.to) => LOCAL_MOVES,

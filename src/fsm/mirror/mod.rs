@@ -135,6 +135,8 @@ pub enum MirrorCommand {
     },
     /// Lets the containers of a volume with new data start.
     EndWait(VolumeId),
+    /// Sets [`crate::Node::volume_room`].
+    ReportRoom(NodeId, Option<Bytes>),
 }
 
 /// A node's request for a step.
@@ -232,6 +234,17 @@ impl Cluster {
     pub fn have_equal_sectors(&self, first: NodeId, second: NodeId) -> bool {
         let is_large = |node| self.nodes.get(&node).is_some_and(|node| node.facts.offer.large_sectors);
         is_large(first) == is_large(second)
+    }
+
+    /// Returns the disk space that a node lacks for copies of some volumes. `None` if it has enough, or hasn't said.
+    pub fn missing_room(&self, node: NodeId, ids: impl Iterator<Item = VolumeId>) -> Option<Bytes> {
+        let room = self.nodes.get(&node)?.volume_room?;
+        let has_copy =
+            |mirror: &Mirror| mirror.pair.has(node) || mirror.former.is_some_and(|it| it.node == node);
+        let new = ids.filter(|id| !self.mirror_of(id).is_some_and(has_copy));
+        let needed =
+            new.filter_map(|id| self.volumes.get(&id)?.size).fold(0, |sum, it| it.0.saturating_add(sum));
+        Bytes(needed.saturating_sub(room.0)).nonzero()
     }
 
     /// Returns true if the primary has to disconnect, in order to apply a new plan or a new size.

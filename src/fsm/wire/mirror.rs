@@ -160,6 +160,9 @@ impl Wire for MirrorCommand {
             Self::Shrink { id, epoch } => Kind::Shrink(pb::ShrinkVolumeMirror { id: id.0, epoch: epoch.0 }),
             Self::GiveUp { id, epoch } => Kind::GiveUp(pb::GiveUpMirrorPrimary { id: id.0, epoch: epoch.0 }),
             Self::EndWait(volume) => Kind::EndWait(volume.to_string()),
+            Self::ReportRoom(node, room) => {
+                Kind::ReportRoom(pb::ReportVolumeRoom { node: node.0, bytes: room.map(|room| room.0) })
+            }
         };
         pb::VolumeMirrorCommand { command: Some(command) }
     }
@@ -188,6 +191,7 @@ pub(super) fn command(message: pb::VolumeMirrorCommand) -> Result<MirrorCommand,
         Kind::Shrink(it) => MirrorCommand::Shrink { id: MirrorId(it.id), epoch: MirrorEpoch(it.epoch) },
         Kind::GiveUp(it) => MirrorCommand::GiveUp { id: MirrorId(it.id), epoch: MirrorEpoch(it.epoch) },
         Kind::EndWait(volume) => MirrorCommand::EndWait(text(&volume, "volume")?),
+        Kind::ReportRoom(it) => MirrorCommand::ReportRoom(NodeId(it.node), it.bytes.map(Bytes)),
     })
 }
 

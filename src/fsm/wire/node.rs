@@ -5,7 +5,8 @@ use std::str::FromStr;
 
 use mill_model::node::{NodeFacts, NodeOffer};
 use mill_model::{
-    LabelName, Labels, MeshPublicKey, Networks, NodeId, Privileges, Resources, Roles, TlsKeyPin, TokenId,
+    Bytes, LabelName, Labels, MeshPublicKey, Networks, NodeId, Privileges, Resources, Roles, TlsKeyPin,
+    TokenId,
 };
 use mill_protos::v1 as pb;
 
@@ -108,6 +109,7 @@ impl Wire for Node {
             keeps_volumes: self.keeps_volumes,
             subnet: self.subnet.map(|subnet| subnet.to_string()),
             last_address: self.last_address.map(|address| address.to_string()),
+            volume_room_bytes: self.volume_room.map(|room| room.0),
         }
     }
 }
@@ -125,6 +127,7 @@ pub(super) fn node(message: pb::Node) -> Result<Node, Malformed> {
         keeps_volumes: message.keeps_volumes,
         subnet: message.subnet.map(|subnet| text(&subnet, "node subnet")).transpose()?,
         last_address: message.last_address.map(|address| text(&address, "alloc address")).transpose()?,
+        volume_room: message.volume_room_bytes.map(Bytes),
     })
 }
 

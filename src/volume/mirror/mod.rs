@@ -10,6 +10,7 @@ mod hang;
 mod inflow;
 #[cfg(test)]
 mod model;
+mod room;
 mod schedule;
 mod side;
 mod sizing;
@@ -37,6 +38,8 @@ pub enum MirrorTask {
     Grow(VolumeId),
     /// Compares the copies of this node's secondaries with their primaries.
     Compare,
+    /// Reports this node's disk space for further mirrors.
+    Room,
     /// Makes a plain volume of one that has lost its mirror.
     Dissolve(VolumeId),
     /// Stops the device of a copy that is no longer the volume or its mirror.
@@ -72,6 +75,8 @@ pub enum MirrorOperation {
     Dissolve(VolumeId),
     /// Replies with [`crate::Reply::Uses`], for the volumes whose use is known.
     Measure(Vec<VolumeId>),
+    /// Replies with [`crate::Reply::Room`]. Deleted data counts as free, because it gives way.
+    MeasureRoom,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -129,6 +134,7 @@ impl MirrorStateMachine {
         due.extend(sizing::due_projects(context).map(MirrorTask::Size));
         due.extend(growth::due_volumes(context).map(MirrorTask::Grow));
         due.extend(comparison::secondaries(context).next().map(|_| MirrorTask::Compare));
+        due.extend(room::is_due(context).then_some(MirrorTask::Room));
         due.extend(marked.iter().filter_map(|(id, stamp)| stray::due_task(context, id, *stamp)));
         self.runner.advance(context, &due, procedure, &mut effects);
         effects
@@ -153,6 +159,7 @@ impl MirrorTask {
             Self::Size(project) => format!("sizes of {project}"),
             Self::Grow(id) => format!("growth of {id}"),
             Self::Compare => "weekly comparison".to_owned(),
+            Self::Room => "disk space".to_owned(),
             Self::Dissolve(id) | Self::Abandon(id) => format!("former mirror of {id}"),
         }
     }
@@ -172,6 +179,7 @@ impl MirrorOperation {
             }
             Self::Reserve(copy) | Self::Resize(copy) => vec![copy.volume.to_string()],
             Self::Compare(id, _) | Self::Dissolve(id) | Self::Expand(id) => vec![id.to_string()],
+            Self::MeasureRoom => vec![],
         };
         names.join(", ")
     }
@@ -189,7 +197,7 @@ impl MirrorOperation {
             Self::Release(_) => "handing over",
             Self::Stop(_) => "stopping the devices",
             Self::Dissolve(_) => "removing the mirror",
-            Self::Measure(_) => "measuring",
+            Self::Measure(_) | Self::MeasureRoom => "measuring",
         }
     }
 }
@@ -200,6 +208,7 @@ fn procedure(task: &MirrorTask) -> Box<dyn Procedure> {
         MirrorTask::Size(project) => Box::new(sizing::Sizing::new(project)),
         MirrorTask::Grow(id) => Box::new(growth::Enlargement::new(id)),
         MirrorTask::Compare => Box::new(comparison::Comparison::default()),
+        MirrorTask::Room => Box::new(room::RoomReport::default()),
         MirrorTask::Dissolve(id) => Box::new(stray::Cleanup::new(MirrorOperation::Dissolve(id))),
         MirrorTask::Abandon(id) => Box::new(stray::Cleanup::new(MirrorOperation::Stop(vec![id]))),
     }

@@ -12,7 +12,7 @@ use mill_model::mirror::MirrorKey;
 use mill_model::names::VolumeName;
 use mill_model::{NodeId, ProjectName, ServiceSpec, VolumeId};
 
-use super::{choose_secondary, replacement_time};
+use super::{choose_secondary, choose_successor, replacement_time};
 use crate::leader::placement::drains_volumes;
 use crate::leader::transfers::VolumeGroup;
 use crate::leader::{Decision, DownNodes, LeaderInput};
@@ -143,7 +143,7 @@ impl<'a> Planner<'a> {
         let secondary = match self.mirrors().find(|mirror| are_tied(cluster, mirror, volumes)) {
             Some(tied) => tied.plan.secondary,
             None => self
-                .choose(&group(volumes), |node| Some(node) == beside)
+                .choose_with_room(&group(volumes), |node| Some(node) == beside)
                 .or_else(|| self.choose(&group(volumes), |_| true)),
         };
         if secondary.is_none() {
@@ -212,7 +212,7 @@ impl<'a> Planner<'a> {
         if !should_go {
             return Some(present);
         }
-        Some(self.choose(volumes, |node| node != present).unwrap_or(present))
+        Some(self.choose_with_room(volumes, |node| node != present).unwrap_or(present))
     }
 
     /// While the project changes, only a secondary that has failed is replaced. A deploy may stay open for days.
@@ -243,11 +243,20 @@ impl<'a> Planner<'a> {
         Some(self.choose_next(volumes, present).unwrap_or(present))
     }
 
-    /// Takes the nodes in turn. The leader doesn't know their free disk space, and would alternate between two that are full.
+    /// Takes the nodes in turn. The leader would otherwise alternate between two that fail for a reason that it doesn't know.
     fn choose_next(&self, volumes: &VolumeGroup, failed: NodeId) -> Option<NodeId> {
         let nodes = || self.facts.cluster.nodes.keys().copied();
         let mut in_turn = nodes().filter(|node| *node > failed).chain(nodes().filter(|node| *node < failed));
-        in_turn.find_map(|next| self.choose(volumes, |node| node == next))
+        in_turn.find_map(|next| self.choose_with_room(volumes, |node| node == next))
+    }
+
+    fn choose_with_room(
+        &self,
+        volumes: &VolumeGroup,
+        is_candidate: impl Fn(NodeId) -> bool,
+    ) -> Option<NodeId> {
+        let is_candidate = |node| node != self.primary && is_candidate(node);
+        choose_successor(self.facts.cluster, self.idle, (self.project, volumes), is_candidate).ok()
     }
 
     fn choose(&self, volumes: &VolumeGroup, is_candidate: impl Fn(NodeId) -> bool) -> Option<NodeId> {

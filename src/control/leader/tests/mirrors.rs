@@ -1,5 +1,6 @@
 //! Tests the plans for mirrors, and the transfers and failovers that use them.
 
+mod disk_space;
 mod restores;
 
 use std::collections::BTreeSet;

@@ -91,6 +91,7 @@ fn keeps_a_former_copy(author: &mut Author) {
     author.writes(4, MirrorCommand::Plan(mirror(author, &id).id, plan).into());
     advance(author, &id, NodeId(1), MirrorStep::ContinueAlone);
     assert!(mirror(author, &id).former.is_some());
+    author.writes(4, MirrorCommand::ReportRoom(second, Some(SIZE)).into());
 }
 
 /// Of two new volumes, one still waits.

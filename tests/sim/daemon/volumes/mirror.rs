@@ -23,6 +23,9 @@ impl World {
             MirrorOperation::Measure(ids) => {
                 return Ok(Reply::Uses(ids.iter().filter_map(|id| self.measure(id)).collect()));
             }
+            MirrorOperation::MeasureRoom => {
+                return Ok(Reply::Room(self.here.is_volume_disk_full.then_some(Bytes(0))));
+            }
             MirrorOperation::Close(copies, epoch) => copies.iter().for_each(|it| self.close_copy(it, *epoch)),
             MirrorOperation::Serve(copies) => copies.iter().for_each(|copy| self.serve_copy(copy)),
             MirrorOperation::Connect(copies, connection) => {
