@@ -38,6 +38,9 @@ fn ask(
         let now = ui.talk_terminal.now;
         let of_name = stored.iter().find(|backup| backup.latest && backup.volume.as_ref() == Some(&id));
         let fallback = match (last_backup(volume), of_name) {
+            _ if let Some(former) = volume.mirror.as_ref().and_then(|mirror| mirror.replaces.as_ref()) => {
+                format!("`mill volume failover {id}` uses its older copy on {former}")
+            }
             _ if let Some(other) = volume.mirror.as_ref().and_then(|mirror| mirror.node.as_ref()) => {
                 format!("its mirror on {other} hasn't taken over; `mill status` says whether it can")
             }
