@@ -10,6 +10,7 @@
 
 mod mirror;
 mod replaced;
+mod shutdown;
 mod standby;
 mod volume;
 

@@ -46,58 +46,6 @@ pub(super) fn read_marks(directory: &Path) -> BTreeMap<VolumeId, Option<Timestam
 }
 
 impl LocalVolumes {
-    /// Stops the mirrors of a machine that goes down, so that their peers needn't wait for it, and no unmount hangs on a frozen device.
-    /// Returns false if a volume's cache couldn't be written.
-    pub async fn stop_mirrors(&self) -> bool {
-        let mut is_written = true;
-        // A peer disconnects all volumes as soon as the first is released.
-        let mut in_sync = vec![];
-        for id in self.marked_copies().into_keys() {
-            if self.volume(&id).on_mirror("look at", |device, _| device.is_in_sync()).await.unwrap_or(false) {
-                in_sync.push(id);
-            }
-        }
-        for id in self.marked_copies().keys() {
-            if self.unmount_copy(id).await.is_ok() {
-                continue;
-            }
-            in_sync.retain(|other| other != id);
-            if let Err(error) = self.unmount_alone(id).await {
-                warn!(volume = %id, error = error_chain(&error), "a volume is stopped with unwritten changes");
-                is_written = false;
-            }
-        }
-        for id in self.marked_copies().keys() {
-            if let Err(error) = self.release_copy(id).await {
-                warn!(volume = %id, error = error_chain(&error), "a volume can't be handed over");
-                in_sync.retain(|other| other != id);
-            }
-        }
-        for id in &in_sync {
-            let volume = self.volume(id);
-            let shut_down = volume.on_mirror("stop", |device, _| device.shut_down());
-            if let Err(error) = self.unless_disk_hangs(shut_down).await {
-                warn!(volume = %id, error = error_chain(&error), "a mirror is compared in full after the boot");
-            }
-        }
-        for id in self.marked_copies().keys() {
-            if let Err(error) = self.stop_copy(id).await {
-                warn!(volume = %id, error = error_chain(&error), "a mirror can't be stopped");
-            }
-        }
-        is_written
-    }
-
-    /// Writes a frozen volume's cache to this disk only, as when its peer has shut down first. No client hears of those writes, so they
-    /// need no permission. The copy is compared in full before the mirror is in sync again.
-    async fn unmount_alone(&self, id: &VolumeId) -> Result<(), VolumeError> {
-        let parent = self.cgroup_parent.clone();
-        let volume = self.volume(id);
-        let resume = volume.on_mirror("resume", move |device, _| device.resume_without_users(&parent));
-        self.unless_disk_hangs(resume).await?;
-        self.unmount_copy(id).await
-    }
-
     /// Lists the marked copies that have a device. It blocks.
     pub(crate) fn running_mirrors(&self) -> Vec<VolumeId> {
         let is_running =
@@ -110,7 +58,7 @@ impl LocalVolumes {
     }
 
     /// A change that has begun continues after the time limit, and still comes before all later ones.
-    async fn unless_disk_hangs(
+    pub(super) async fn unless_disk_hangs(
         &self,
         change: impl Future<Output = Result<(), VolumeError>>,
     ) -> Result<(), VolumeError> {
@@ -302,7 +250,7 @@ impl MirroredCopies for LocalVolumes {
 }
 
 impl LocalVolume {
-    async fn on_mirror<T: Send + 'static>(
+    pub(super) async fn on_mirror<T: Send + 'static>(
         &self,
         doing: &'static str,
         work: impl FnOnce(&MirrorDevice, &Path) -> io::Result<T> + Send + 'static,
