@@ -13,7 +13,7 @@ const FILES: &str = "/var/lib/mill/volumes/shop/files";
 /// The part of a volume of 1 GiB that a short copy may read. Its empty file system takes 33 MiB at most.
 const SHORT_COPY_KIB_MAX: u64 = 64 << 10;
 
-pub(super) fn run(_: &Machine, guests: Vec<Guest>) -> Result<(), Failed> {
+pub(super) fn run(machine: &Machine, guests: Vec<Guest>) -> Result<(), Failed> {
     let mut shop = Shop::new(Database::Program, guests);
     shop.deploy("high", r#"size="32M""#)?;
     shop.is_protected("a new volume is protected when its service starts")?;
@@ -40,8 +40,13 @@ pub(super) fn run(_: &Machine, guests: Vec<Guest>) -> Result<(), Failed> {
     catches_up_after_a_reboot(&mut shop, roles.primary)?;
     halt(&shop.guests[roles.primary], "true")?;
     catches_up_after_a_reboot(&mut shop, roles.primary)?;
-    let roles = shop.recover()?;
-    keeps_its_cache_if_the_secondary_halts_first(&mut shop, roles)
+
+    // The secondary begins first. If it also ends first, the primary's containers hang, and its halt fails.
+    keeps_its_cache_when_both_halt(&mut shop, r#""$BINARY" halt >/dev/null 2>&1 &"#, r#""$BINARY" halt"#)?;
+    if machine.long {
+        keeps_its_cache_when_both_halt(&mut shop, r#""$BINARY" halt"#, r#""$BINARY" halt || true"#)?;
+    }
+    Ok(())
 }
 
 /// A service that shares a volume of the database, has a new one, and takes 10 s to stop.
@@ -143,19 +148,26 @@ fn catches_up_after_a_reboot(shop: &mut Shop, node: usize) -> Result<(), Failed>
 }
 
 /// Without its daemon, the primary can't ask to continue alone.
-fn keeps_its_cache_if_the_secondary_halts_first(shop: &mut Shop, roles: Roles) -> Result<(), Failed> {
+fn keeps_its_cache_when_both_halt(
+    shop: &mut Shop,
+    on_secondary: &str,
+    on_primary: &str,
+) -> Result<(), Failed> {
+    let roles = shop.recover()?;
     let (primary, secondary) = (&shop.guests[roles.primary], &shop.guests[roles.secondary]);
     end_daemon(secondary)?;
     end_daemon(primary)?;
     primary.shell(&format!("echo last >{FILES}/last"))?;
-    secondary.shell(r#""$BINARY" halt"#)?;
-    primary.shell(r#""$BINARY" halt"#)?;
+    secondary.shell(on_secondary)?;
+    primary.shell(on_primary)?;
     shop.guests[roles.primary].cut_power()?;
     shop.guests[roles.secondary].cut_power()?;
 
     let roles = shop.recover()?;
     until("the file that was only in the cache is there", RECOVERS_WITHIN, || {
-        shop.guests[roles.primary].shell(&format!("grep -x last {FILES}/last")).map(PollResult::Yes)
+        shop.guests[roles.primary]
+            .shell(&format!("grep -x last {FILES}/last && rm {FILES}/last && sync"))
+            .map(PollResult::Yes)
     })
     .map(drop)
 }

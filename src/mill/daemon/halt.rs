@@ -72,7 +72,7 @@ pub(crate) async fn run(config: &NodeConfig) -> Result<Exit, CliError> {
             exit = Exit::Failed;
         }
     }
-    if !volumes.stop_mirrors().await {
+    if !volumes.stop_mirrors(false).await {
         exit = Exit::Failed;
     }
     volumes.unmount_all().map_err(|error| failed("a volume stays mounted").source(&error))?;

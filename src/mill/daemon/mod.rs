@@ -127,7 +127,8 @@ async fn run_node(config: &NodeConfig, dev: bool) -> Result<Exit, CliError> {
     let is_shutdown = ended.is_ok() && halt::if_system_stops(&tree, &manager).await;
     let stopped = node::stop(tree, &published, &timings).await;
     if is_shutdown {
-        host.volumes.stop_mirrors().await;
+        let is_drained = published.cluster.borrow().node_named(&config.name).is_some_and(|node| node.drains);
+        host.volumes.stop_mirrors(is_drained).await;
     }
     // A member may have containers, which lean on plane and containerd, also if it became one a moment ago. The disk isn't
     // asked again: one that fails would say that it never was.

@@ -159,6 +159,12 @@ impl MirrorDevice {
         }))
     }
 
+    pub(in crate::volumes) fn has_primary_peer(&self) -> io::Result<bool> {
+        Ok(self
+            .resource()?
+            .is_some_and(|it| matches!(it.state.link, Link::Connected { peer_is_primary: true, .. })))
+    }
+
     /// Removes a secondary device that was in sync a moment ago, and marks its copy as clean if that is whole and on disk.
     pub(in crate::volumes) fn shut_down(&self) -> io::Result<()> {
         self.close()?;

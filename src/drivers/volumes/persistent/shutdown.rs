@@ -1,16 +1,24 @@
 //! Stops the mirrors of a machine that goes down.
 
+use std::time::Duration;
+
 use mill_model::VolumeId;
-use tracing::warn;
+use tokio::time::{sleep, timeout};
+use tracing::{info, warn};
 
 use super::LocalVolumes;
 use crate::error_chain;
 use crate::volumes::{MirroredCopies as _, VolumeError};
 
+/// Time for which a secondary waits for primaries that may be shutting down too. Their containers have 10 s to stop by default.
+const PRIMARIES_STOP_WITHIN: Duration = Duration::from_secs(20);
+
+const INSPECTION_INTERVAL: Duration = Duration::from_millis(500);
+
 impl LocalVolumes {
     /// Stops the mirrors of a machine that goes down, so that their peers needn't wait for it, and no unmount hangs on a frozen device.
-    /// Returns false if a volume's cache couldn't be written.
-    pub async fn stop_mirrors(&self) -> bool {
+    /// Returns false if a volume's cache couldn't be written. `is_drained` says that the cluster expects this node to go down.
+    pub async fn stop_mirrors(&self, is_drained: bool) -> bool {
         let mut is_written = true;
         // A peer disconnects all volumes as soon as the first is released.
         let mut in_sync = vec![];
@@ -35,6 +43,9 @@ impl LocalVolumes {
                 in_sync.retain(|other| other != id);
             }
         }
+        if !is_drained && timeout(PRIMARIES_STOP_WITHIN, self.outlast_primaries(&in_sync)).await.is_err() {
+            info!("the other nodes of the mirrors keep running");
+        }
         for id in &in_sync {
             let volume = self.volume(id);
             let shut_down = volume.on_mirror("stop", |device, _| device.shut_down());
@@ -48,6 +59,16 @@ impl LocalVolumes {
             }
         }
         is_written
+    }
+
+    /// If all nodes shut down at once, none can let a primary continue alone. Its containers' last writes would hang.
+    async fn outlast_primaries(&self, ids: &[VolumeId]) {
+        for id in ids {
+            let volume = self.volume(id);
+            while volume.on_mirror("look at", |device, _| device.has_primary_peer()).await.unwrap_or(false) {
+                sleep(INSPECTION_INTERVAL).await;
+            }
+        }
     }
 
     /// Writes a frozen volume's cache to this disk only, as when its peer has shut down first. No client hears of those writes, so they
