@@ -223,6 +223,11 @@ mod tests {
             (("compose.yaml", "x-mill: {}\nservices: {web: {build: {context: ["), "nodes", "- -"),
             (("compose.yaml", &pinning), "nodes", "the cluster and the project can't be selected"),
             (("compose.yaml", &pinning), "nodes --context a", "- -"),
+            (
+                ("compose.yaml", "x-mill:\n  context:prod\nservices: {}"),
+                "down",
+                "the cluster and the project can't be selected",
+            ),
             (("mill.kdl", ""), "deploy --env staging", "`--env` needs a Compose file"),
         ] {
             assert_eq!(selected(file, typed), expected);

@@ -99,6 +99,9 @@ pub(crate) fn select(
 ) -> Result<Environments, FatalError> {
     let mut settings = Node::new(Value::Map(BTreeMap::new()), Span::default());
     for own in head.documents.iter().filter_map(|(_, document)| document.get("x-mill")) {
+        if own.map().is_none() && !matches!(own.value, Value::Null) {
+            return Err(report.abort(not_a_mapping(own)));
+        }
         merge(&mut settings, own.clone(), "x-mill");
     }
     let mut reader = Reader { head, report, settings };
@@ -130,6 +133,17 @@ pub(crate) fn select(
         .filter_map(|(_, definition)| Some(definition.get("clean-task")?.text().to_owned()))
         .collect();
     Ok(Environments { context, projects, selected, prefix, application, hosts, clean_tasks })
+}
+
+/// YAML reads `context:prod`, without a space, as a string.
+pub(crate) fn not_a_mapping(own: &Node) -> RawDiagnostic {
+    let message = format!("`x-mill` takes a mapping, not {}", own.kind());
+    let hint = if own.text().contains(':') {
+        "put a space after each `:`"
+    } else {
+        "write each setting as `key: value`, without a `-` before it"
+    };
+    RawDiagnostic::new(Code::WrongType, own.span, message).hint(hint)
 }
 
 impl Reader<'_> {

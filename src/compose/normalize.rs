@@ -226,7 +226,11 @@ impl Normalizer<'_> {
                     let value = self.value(value, key.shape, &keys::join(path, &name));
                     value.into_iter().for_each(|value| node.insert(&name, value));
                 }
-                None if name.starts_with("x-") => {}
+                None if name.starts_with("x-") => {
+                    if known.contains_key("x-mill") && resembles_own_key(&name) {
+                        self.report.warning(ignored_extension(&name, &value));
+                    }
+                }
                 None => self.report.error(unknown_key(&name, &value, path)),
             }
         }
@@ -310,6 +314,17 @@ pub(crate) fn flag(text: &str) -> Option<bool> {
 
 fn last_key(path: &str) -> &str {
     path.rsplit('.').next().unwrap_or(path)
+}
+
+/// Keys such as `x-mill-common` hold anchors, and are no slips.
+fn resembles_own_key(name: &str) -> bool {
+    let rest = name.strip_prefix("x-").unwrap_or(name);
+    did_you_mean(rest, ["mill"]).is_some()
+}
+
+fn ignored_extension(name: &str, value: &Node) -> RawDiagnostic {
+    RawDiagnostic::new(Code::UnknownField, value.key, format!("{} is ignored", quote(name)))
+        .hint("did you mean `x-mill`?")
 }
 
 fn unknown_key(name: &str, value: &Node, path: &str) -> RawDiagnostic {

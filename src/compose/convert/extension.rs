@@ -7,6 +7,7 @@ use mill_model::template::Part;
 
 use super::page::{Line, TRUE};
 use super::{Converter, Workload, unsupported};
+use crate::environment::not_a_mapping;
 use crate::normalize::flag;
 use crate::passwords::{ends_sensitive, has_login, is_sensitive};
 use crate::tree::{Node, Value};
@@ -21,12 +22,7 @@ impl Converter<'_> {
     pub(super) fn extension(&mut self, workload: &mut Workload<'_>) {
         let known = if workload.is_task { TASK } else { SERVICE };
         if let Some(node) = workload.service.get("x-mill").filter(|node| node.map().is_none()) {
-            let problem = RawDiagnostic::new(
-                Code::WrongType,
-                node.span,
-                format!("`x-mill` takes a mapping, not {}", node.kind()),
-            );
-            self.error(problem.hint("write `x-mill: {route: shop.example.com}`"));
+            self.error(not_a_mapping(node));
         }
         if let Some(node) = self.model.tree.get("x-mill.availability").filter(|_| !workload.is_task) {
             workload.add(Line::new("availability", node.span).value(text(node.text())));

@@ -156,6 +156,8 @@ fn mistakes_are_refused_with_their_cause() {
         (("domain: staging", "domian: staging"), "", "", "no key `domian`"),
         (("domain: staging", "domain: https://staging"), "staging", "", "isn't a valid domain"),
         (("{LEVEL: debug, SIZE: small}", "[A=1]"), "staging", "", "takes a mapping"),
+        (("\nx-mill:", "\nx-mill:\n  context:prod\nx-old:"), "", "", "`x-mill` takes a mapping"),
+        (("\nx-mill:", "\nx-mill: [availability: high]\nx-old:"), "", "", "`x-mill` takes a mapping"),
         (("files: prod.yaml", "files: missing.yaml"), "", "", "`missing.yaml` can't be read"),
         (("./uploads:", "/srv/uploads:"), "pr-1", "staging", "a preview can't write here"),
         (("{image: db}", "{image: db, network_mode: host}"), "pr-1", "staging", "the host's network"),
@@ -163,6 +165,19 @@ fn mistakes_are_refused_with_their_cause() {
         let findings = project(&FILE.replace(from, to), name, like).findings();
         let text = findings.diagnostics.to_string();
         assert!(findings.has_errors() && text.contains(message), "{message}: {text}");
+    }
+}
+
+#[test]
+fn extension_that_resembles_x_mill_gets_a_warning() {
+    for (key, is_slip) in [("x-Mill", true), ("x-mil", true), ("x-mill-common", false), ("x-mysql", false)] {
+        let service = format!("services: {{web: {{image: app, {key}: {{replicas: 2}}}}}}");
+        let top = format!("{key}: {{context: prod}}\nservices: {{web: {{image: app}}}}");
+        for file in [service, top] {
+            let findings = Project::new(&file).findings();
+            let text = findings.diagnostics.to_string();
+            assert!(!findings.has_errors() && text.contains("is ignored") == is_slip, "{file}: {text}");
+        }
     }
 }
 
