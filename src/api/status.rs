@@ -31,6 +31,19 @@ impl Api {
     pub async fn status(&self) -> Result<Status, ClientError> {
         self.call(GET, &(), &()).await
     }
+
+    /// As [`Self::status`], but asks the other known nodes if one has no leader. It may be cut off from the majority.
+    pub async fn status_of_majority(&self) -> Result<Status, ClientError> {
+        let first = self.status().await?;
+        let mut turns = 0;
+        while first.leader.is_none() && self.turn_to_next_node(turns) {
+            if let Ok(status @ Status { leader: Some(_), .. }) = self.status().await {
+                return Ok(status);
+            }
+            turns += 1;
+        }
+        Ok(first)
+    }
 }
 
 /// The cluster on one page.

@@ -150,6 +150,16 @@ impl Api {
         self.transport.to_string()
     }
 
+    /// Sends the following requests to the next known node. Returns false if `turns` earlier calls have tried all others.
+    pub(crate) fn turn_to_next_node(&self, turns: usize) -> bool {
+        self.transport.addresses().is_some_and(|addresses| {
+            let has_next = addresses.turn(turns);
+            // A consistent read would wait for a leader that this node may lack too.
+            addresses.answered();
+            has_next
+        })
+    }
+
     /// Calls a route that answers with JSON.
     pub async fn call<P: PathNames, I: Payload, O: Payload>(
         &self,

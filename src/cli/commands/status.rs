@@ -33,7 +33,7 @@ pub(crate) struct StatusArgs {
 
 pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &StatusArgs) -> Result<(), CliError> {
     let api = &invocation.api()?;
-    let status = api.status().await?;
+    let status = api.status_of_majority().await?;
     invocation.connection().learn(&status.nodes);
     if args.availability {
         let none =

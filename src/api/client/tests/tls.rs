@@ -192,6 +192,25 @@ async fn a_node_that_can_say_nothing_is_passed_over_and_all_such_are_believed() 
 }
 
 #[tokio::test]
+async fn status_comes_from_a_node_with_a_leader_if_any_has_one() {
+    let ca = Ca::new();
+    let mut nodes = vec![];
+    for (node, leader) in [("a", None), ("b", None), ("c", Some("c"))] {
+        let status = serde_json::json!({
+            "cluster": "c", "node": node, "version": "0", "leader": leader, "nodes": [], "services": [], "deploys": [],
+        });
+        let router = Router::new().route("/v1/status", get(async move || Json(status.clone())));
+        nodes.push(ca.serve_by(SERVER_NAME, Some(ca.der()), router).await.0);
+    }
+
+    for (known, expected) in [(1, "a"), (2, "a"), (3, "c")] {
+        let addresses = Addresses::new(nodes[0].clone(), nodes[..known].to_vec());
+        let api = Api::remote(addresses, ca.token(1), &ca.pinned()).unwrap();
+        assert_eq!(api.status_of_majority().await.unwrap().node.as_str(), expected);
+    }
+}
+
+#[tokio::test]
 async fn an_impostor_never_sees_the_token() {
     let (ca, other) = (Ca::new(), Ca::new());
     let right = ca.serve(SERVER_NAME, Some(ca.der())).await;
