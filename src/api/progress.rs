@@ -5,7 +5,7 @@
 //! stay valid after a change of leaders and a restart of the daemon. Between two ids of a deploy there may be ids of
 //! other events.
 //!
-//! [`Step::Pulling`], [`Step::Pulled`], [`Step::Unplaced`] and [`Step::Promoted`] are sent only to clients that are
+//! [`Step::Pulling`], [`Step::Pulled`], [`Step::Unplaced`], [`Step::Blocked`] and [`Step::Promoted`] are sent only to clients that are
 //! connected at the moment. They carry the id of the event before them, aren't kept for replay, and may be thinned out (the bytes of a
 //! later `pulling` include those of an earlier). If the cluster has dropped some of the events, a new client first
 //! receives the current state of each service, all under the id of the newest event, and then the following steps.
@@ -77,6 +77,13 @@ pub enum Step {
     Unplaced {
         /// Reason of each node.
         nodes: Vec<NodeRefusal>,
+    },
+    /// (service) Its update can take no step until a node returns, or a person acts.
+    Blocked {
+        /// The cause in one sentence.
+        reason: String,
+        /// The way to end the wait.
+        hint: String,
     },
     /// (service) A node fetches its image. An image that is there already is never announced.
     Pulling {

@@ -29,7 +29,11 @@ pub fn reasons(view: &View<'_>, workload: &Workload) -> Vec<Reason> {
     if disks.iter().any(|reason| reason.hint.is_some()) {
         return disks;
     }
-    let live: Vec<&Arc<Alloc>> = view.cluster.allocs_of(workload).filter(|alloc| alloc.is_wanted()).collect();
+    let live: Vec<&Arc<Alloc>> = view
+        .cluster
+        .allocs_of(workload)
+        .filter(|alloc| alloc.is_wanted() || holds_its_place(view, alloc))
+        .collect();
     let mut failing: Vec<Reason> =
         live.iter().filter_map(|alloc| sealed(view, alloc).or_else(|| failing(view, alloc))).collect();
     failing.sort_by_key(|reason| reason.since);
@@ -59,6 +63,15 @@ pub fn reasons(view: &View<'_>, workload: &Workload) -> Vec<Reason> {
         .chain(undone(view, workload).or_else(|| last_run(view, workload)))
         .chain(coming)
         .collect()
+}
+
+/// Explains a stop-first replica on a node that is down. It has no successor until its end is known.
+pub fn lost_replica(view: &View<'_>, workload: &Workload) -> Option<Reason> {
+    failing(view, view.cluster.allocs_of(workload).find(|alloc| holds_its_place(view, alloc))?)
+}
+
+fn holds_its_place(view: &View<'_>, alloc: &Alloc) -> bool {
+    alloc.status.phase == Phase::Lost && is_alone(view, alloc)
 }
 
 /// Tasks of this name that wait for a place.

@@ -2,6 +2,8 @@
 
 use std::fs;
 
+use mill_api::client::StreamEvent;
+use mill_api::{Progress, Step};
 use mill_cli::Exit;
 use mill_drivers::images::ImageConfig;
 use mill_model::{Bytes, ImageRef, Phase, VolumeId};
@@ -120,6 +122,37 @@ fn disposable_service_starts_elsewhere_without_its_registry() {
             nodes[host].start().await;
             shows(&root, "notes survives").await;
         }
+    });
+}
+
+#[test]
+fn deploy_names_the_lost_replica_for_which_it_waits() {
+    run_test(async || {
+        let mut nodes = compose_nodes(3).await;
+        let file =
+            "services: {beat: {image: registry.test/beat:v1, deploy: {update_config: {order: stop-first}}}}";
+        let root = Client::on_node(&nodes[0]);
+        root.write("compose.yaml", file);
+        root.expect("up", Exit::Ok).await;
+        let home = host_of(&nodes, "beat").await;
+        nodes[home].lose_power().await;
+        pass(secs(30)).await;
+
+        let survivor = &nodes[(home + 1) % 3];
+        let root = Client::on_node(survivor);
+        root.write("compose.yaml", &file.replace(":v1", ":v2"));
+        root.expect("deploy --detach --yes", Exit::Ok).await;
+        let id = *survivor.cluster().deploys.keys().next_back().unwrap();
+        let mut progress = survivor.api().follow(mill_api::progress::FOLLOW, &id, &()).await.unwrap();
+        let hint = loop {
+            match progress.next().await.unwrap() {
+                StreamEvent::Item(Progress { step: Step::Blocked { hint, .. }, .. }) => break hint,
+                StreamEvent::End => panic!("the deploy has named no obstacle"),
+                _ => {}
+            }
+        };
+        assert!(hint.contains(&format!("`mill remove node-{}`", home + 1)), "{hint}");
+        assert!(root.expect("why beat", Exit::Ok).await.contains("may still run there"));
     });
 }
 

@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use mill_api::deploys::Trial;
-use mill_api::plan::NodeRefusal;
 use mill_api::{Progress, Pulling, Step};
 use mill_control::leader::monitoring::monitored;
-use mill_control::leader::{ahead, explain};
+use mill_control::leader::{ahead, awaits_lost_replicas, explain};
 use mill_control::prefetch::PrefetchState;
 use mill_fsm::trial::CanaryPhase;
 use mill_fsm::{Alloc, Cluster, Deploy, StepState};
 use mill_model::{
     AllocStatus, DeployId, Ended, Failure, Incarnation, NodeName, Phase, Workload, WorkloadName,
 };
+use mill_views::why::lost_replica;
 use mill_views::{PrefetchView, node_name, node_refusals};
 use tokio::time::Instant;
 
@@ -35,9 +35,9 @@ async fn stream(
     lookup::deploy(&cluster, id)?;
     let last = last_number(&head.headers)?.unwrap_or_default();
     Ok(answer(server.clone(), caller, |out| {
-        let (pulls, unplaced) = (BTreeMap::new(), BTreeMap::new());
+        let (pulls, obstacles) = (BTreeMap::new(), BTreeMap::new());
         let watch =
-            Watch { server, id, last, pulls, pulls_due: Instant::now(), unplaced, trials: vec![], out };
+            Watch { server, id, last, pulls, pulls_due: Instant::now(), obstacles, trials: vec![], out };
         watch.run()
     }))
 }
@@ -62,8 +62,8 @@ struct Watch {
     pulls: Pulls,
     /// Earliest time of the next report about the progress of pulls.
     pulls_due: Instant,
-    /// Last report about services for which no node has enough space.
-    unplaced: BTreeMap<WorkloadName, Vec<NodeRefusal>>,
+    /// Last report about each service whose update can't continue.
+    obstacles: BTreeMap<WorkloadName, Step>,
     /// The trials that the client knows of.
     trials: Vec<Trial>,
     out: EventSender<Progress>,
@@ -86,7 +86,7 @@ impl Watch {
                 return self.out.end().await;
             }
             self.tell_pulling(under_way).await?;
-            self.tell_unplaced(&cluster, &deploy).await?;
+            self.tell_obstacles(&cluster, &deploy).await?;
             self.tell_trials(&cluster, &deploy).await?;
             let pulling = self.expects_images(&cluster, &deploy);
             tokio::select! {
@@ -211,21 +211,30 @@ impl Watch {
         Ok(())
     }
 
-    /// Says for what there is no room, when that changes.
-    async fn tell_unplaced(&mut self, cluster: &Cluster, deploy: &Deploy) -> Result<(), ClientDisconnect> {
-        let down = self.server.down();
+    /// Says which updates can't continue and why, when that changes.
+    async fn tell_obstacles(&mut self, cluster: &Cluster, deploy: &Deploy) -> Result<(), ClientDisconnect> {
         for step in deploy.steps.values().filter(|step| step.state == StepState::Rolling) {
             let workload = Workload { project: deploy.project.clone(), name: step.name.clone() };
-            let Some(unplaceable) = explain(cluster, &down, &workload) else {
-                self.unplaced.remove(&step.name);
+            let Some(obstacle) = self.obstacle(cluster, &workload) else {
+                self.obstacles.remove(&step.name);
                 continue;
             };
-            let nodes = node_refusals(&unplaceable);
-            if self.unplaced.insert(step.name.clone(), nodes.clone()).as_ref() != Some(&nodes) {
-                self.tell_now(step.name.clone(), Step::Unplaced { nodes }).await?;
+            if self.obstacles.insert(step.name.clone(), obstacle.clone()).as_ref() != Some(&obstacle) {
+                self.tell_now(step.name.clone(), obstacle).await?;
             }
         }
         Ok(())
+    }
+
+    fn obstacle(&self, cluster: &Cluster, workload: &Workload) -> Option<Step> {
+        if let Some(unplaceable) = explain(cluster, &self.server.down(), workload) {
+            return Some(Step::Unplaced { nodes: node_refusals(&unplaceable) });
+        }
+        if !awaits_lost_replicas(cluster, workload) {
+            return None;
+        }
+        let reason = lost_replica(&self.server.view(cluster), workload)?;
+        Some(Step::Blocked { reason: reason.what, hint: reason.hint.unwrap_or_default() })
     }
 
     /// Says which canaries were promoted, before the events that follow from it.

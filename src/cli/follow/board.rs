@@ -172,6 +172,7 @@ impl Here<'_> {
             | Step::Removed
             | Step::Waiting { .. }
             | Step::Unplaced { .. }
+            | Step::Blocked { .. }
             | Step::Skipped { .. }
             | Step::RollingBack { .. }
             | Step::RolledBack { .. }
@@ -212,6 +213,7 @@ impl Here<'_> {
             Step::Unplaced { nodes } => {
                 self.open(&Key::Wait, "unplaced", format!("no node fits; {}", NodeRefusal::in_short(nodes)))
             }
+            Step::Blocked { reason, hint } => self.open(&Key::Wait, "blocked", format!("{reason}; {hint}")),
             Step::Skipped { because } => self.news("skipped", because.clone(), RowStyle::Bad),
             Step::OnTrial { is_canary, for_ms } => {
                 let time = for_ms.map(|ms| humantime::format_duration(Duration::from_millis(ms)));

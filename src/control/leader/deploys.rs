@@ -16,7 +16,7 @@ use mill_scheduler::RolloutStatus;
 use super::order::Readiness;
 use super::per_node::NodeRollouts;
 use super::placement::{PlacementRequest, Placer};
-use super::rollouts::{REMOVAL, RolloutCause, RolloutInput};
+use super::rollouts::{REMOVAL, RolloutCause, RolloutInput, lost_replicas_max};
 use super::sidecar_rollout::SidecarRollout;
 use super::sidecars::Sidecars;
 use super::{Decision, LeaderInput, explain, replicas_of};
@@ -138,12 +138,16 @@ impl<'a> DeployContext<'a, '_, '_> {
         let had = step.from.map_or(0, |from| from.replicas);
         let keep = per_node.filter(|_| had > 0).unwrap_or(had);
         let posed = RolloutInput { keep, ..RolloutInput::new(self.facts, &workload, step.to, update) };
-        let posed = posed.moving_what_is_stranded(self.facts, self.placing);
+        let may_be_lost = step.to.map_or(0, |to| lost_replicas_max(to.replicas, update));
+        let posed = posed.moving_what_is_stranded(self.facts, self.placing).passing_over_lost(may_be_lost);
         if let Some(reason) = self.must_turn_back(step, update) {
             return self.advance(step, StepState::RollingBack, Some(reason));
         }
         match posed.rollout().next() {
-            RolloutStatus::Done => self.advance(step, StepState::Done, None),
+            RolloutStatus::Done => {
+                posed.stop_passed_over(StopReason::Replaced, self.decision);
+                self.advance(step, StepState::Done, None);
+            }
             RolloutStatus::Failed { id, failure } => {
                 let reason = StepReason::AllocFailed { alloc: id, failure };
                 self.advance(step, StepState::RollingBack, Some(reason));

@@ -58,6 +58,7 @@ use per_node::nodes_of;
 pub use placement::{DownNodes, coming_spec};
 use placement::{PlacementRequest, Placer};
 pub use rebalance::moves;
+pub use rollouts::awaits_lost_replicas;
 pub use schedules::{last_runs, next_run};
 pub use spawns::explain_spawn;
 

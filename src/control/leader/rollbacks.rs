@@ -8,12 +8,12 @@
 
 use mill_fsm::level::PROJECT_ROLLBACKS;
 use mill_fsm::{Change, Cluster, DeployKind, Outcome, Step, StepReason, StepState, StopReason};
-use mill_model::{Failure, ProjectName, ServiceSpec};
+use mill_model::{Failure, Phase, ProjectName, ServiceSpec};
 use mill_scheduler::{Health, RolloutStatus};
 
 use super::deploys::DeployContext;
 use super::per_node::NodeRollouts;
-use super::rollouts::{REMOVAL, RolloutCause, RolloutInput};
+use super::rollouts::{REMOVAL, RolloutCause, RolloutInput, lost_replicas_max};
 use super::sidecar_rollout::SidecarRollout;
 
 /// Returns true if an undeploy has replaced the project's running deploy. Starting the old version would only delay it.
@@ -85,9 +85,25 @@ impl DeployContext<'_, '_, '_> {
             }
             return;
         }
-        let input = RolloutInput::new(self.facts, &workload, target, update).keeping_what_serves();
+        // A cancellation that has nothing else to undo waits for no node.
+        let is_cancelled = self.deploy.cancelled.is_some_and(|outcome| outcome != Outcome::Failed);
+        let mut reachable = self
+            .facts
+            .cluster
+            .allocs_of(&workload)
+            .filter(|it| it.is_wanted() && it.status.phase != Phase::Lost);
+        let may_be_lost = match target {
+            Some(target) if is_cancelled && reachable.all(|it| it.version == target.version) => {
+                target.replicas
+            }
+            Some(target) => lost_replicas_max(target.replicas, update),
+            None => 0,
+        };
+        let input = RolloutInput::new(self.facts, &workload, target, update);
+        let input = input.passing_over_lost(may_be_lost).keeping_what_serves();
         let rollout = input.rollout();
         let RolloutStatus::Going(actions) = rollout.next_ignoring_failures() else {
+            input.stop_passed_over(StopReason::RolledBack, self.decision);
             return self.advance(step, StepState::RolledBack, None);
         };
         let is_stuck = actions.is_empty() && rollout.old.iter().all(|old| old.health != Health::Stopping);

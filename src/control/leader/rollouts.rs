@@ -4,7 +4,7 @@ use mill_fsm::level::REBALANCE;
 use mill_fsm::{Alloc, Cluster, Command, StopReason, Target, Version};
 use mill_model::spec::{Update, UpdateOrder, defaults};
 use mill_model::{AllocId, DeployId, Phase, Timestamp, Workload};
-use mill_scheduler::{Action, Health, Rollout, RolloutStatus};
+use mill_scheduler::{Action, Health, Replica, Rollout, RolloutStatus};
 
 use super::handover::must_stop_first;
 use super::placement::{
@@ -26,6 +26,8 @@ pub(super) struct RolloutInput<'a> {
     pub(super) update: &'a Update,
     /// Replicas that keep failing where they are or can't begin there, and may do better elsewhere.
     pub(super) moving: Vec<AllocId>,
+    /// Lost stop-first replicas that keep their numbers, and count as finished. See [`Self::passing_over_lost`].
+    pub(super) passed_over: Vec<AllocId>,
     /// Nodes that the leader doesn't reach.
     pub(super) unreached: &'a DownNodes,
     /// A version that runs beside this one, and whose replicas are left alone.
@@ -53,6 +55,7 @@ impl<'a> RolloutInput<'a> {
             keep: 0,
             update,
             moving: vec![],
+            passed_over: vec![],
             unreached,
             beside: None,
             sidecars,
@@ -131,6 +134,34 @@ impl<'a> RolloutInput<'a> {
         self
     }
 
+    /// Lets a stop-first deploy finish without at most `most` replicas on nodes that are down. They may still run, so
+    /// they get their successors after the deploy, when their nodes return or are removed.
+    pub(super) fn passing_over_lost(mut self, most: u32) -> Self {
+        let want = self.to.map_or(0, |target| target.replicas);
+        let live = || self.cluster.allocs_of(self.workload).filter(|it| it.is_live() && !it.is_task);
+        let has_own_number = |alloc: &Alloc| {
+            alloc.index < want && live().all(|other| other.index != alloc.index || other.id == alloc.id)
+        };
+        let lost = live().filter(|alloc| alloc.status.phase == Phase::Lost && has_own_number(alloc));
+        let lost: Vec<AllocId> = lost.map(|alloc| alloc.id.clone()).collect();
+        if self.order == UpdateOrder::StopFirst && lost.len() <= most as usize {
+            self.passed_over = lost;
+        }
+        self
+    }
+
+    /// Orders the stop of the replicas that were passed over and have another version.
+    pub(super) fn stop_passed_over(&self, reason: StopReason, decision: &mut Decision) {
+        let is_outdated = |id: &&AllocId| {
+            let alloc = self.cluster.allocs.get(*id).filter(|alloc| alloc.is_wanted());
+            alloc.is_some_and(|alloc| self.to.is_none_or(|to| to.version != alloc.version))
+        };
+        let allocs: Vec<AllocId> = self.passed_over.iter().filter(is_outdated).cloned().collect();
+        if !allocs.is_empty() {
+            decision.commands.push(Command::StopAllocs { allocs, reason });
+        }
+    }
+
     pub(super) fn rollout(&self) -> Rollout {
         // A task that a user ran under this name, before the service existed, is no replica.
         let live = self.cluster.allocs_of(self.workload).filter(|alloc| alloc.is_live() && !alloc.is_task);
@@ -138,7 +169,8 @@ impl<'a> RolloutInput<'a> {
         // Its node receives the stop order when it is back. Nothing waits for that.
         let there =
             live.filter(|alloc| alloc.stop.is_none() || !(self.is_lost(alloc) || self.is_unreached(alloc)));
-        let (mut new, mut old): (Vec<_>, Vec<_>) = there.partition(|alloc| self.stays(alloc));
+        let (mut new, mut old): (Vec<_>, Vec<_>) =
+            there.partition(|alloc| self.stays(alloc) || self.passed_over.contains(&alloc.id));
         let hands_over = self
             .to
             .is_some_and(|to| old.iter().any(|alloc| must_stop_first(self.cluster, alloc, to.version)));
@@ -149,7 +181,7 @@ impl<'a> RolloutInput<'a> {
             old.retain(|alloc| !is_left_to_finish(alloc, self.now));
         }
         Rollout {
-            new: new.into_iter().map(|alloc| self.sidecars.replica(alloc)).collect(),
+            new: new.into_iter().map(|alloc| self.new_replica(alloc)).collect(),
             want,
             old: old.into_iter().map(|alloc| replica(self.cluster, alloc)).collect(),
             keep: self.keep,
@@ -203,6 +235,13 @@ impl<'a> RolloutInput<'a> {
     /// Returns true if an alloc has the desired version and is on a node where it can stay.
     pub(super) fn is_new(&self, id: &AllocId) -> bool {
         self.cluster.allocs.get(id).is_some_and(|alloc| self.stays(alloc))
+    }
+
+    fn new_replica(&self, alloc: &std::sync::Arc<Alloc>) -> Replica {
+        if self.passed_over.contains(&alloc.id) {
+            return Replica { id: alloc.id.clone(), index: alloc.index, health: Health::Healthy };
+        }
+        self.sidecars.replica(alloc)
     }
 
     /// Returns true if an alloc has the desired version, and its successor is on another node.
@@ -260,6 +299,24 @@ impl<'a> RolloutInput<'a> {
         let runnable = self.cluster.runnables.get(&version.hash)?;
         Some(PlacementRequest { workload: self.workload, version, runnable })
     }
+}
+
+/// Returns the number of lost replicas that a stop-first update can do without. One of the others must show that the version works.
+/// If an update normally leaves a replica serving, it must do so now.
+pub(super) const fn lost_replicas_max(replicas: u32, update: &Update) -> u32 {
+    let needed = if replicas > update.parallel { update.parallel + 1 } else { 1 };
+    replicas.saturating_sub(needed)
+}
+
+/// Returns true if so many replicas of a service are lost that its stop-first update waits for them.
+pub fn awaits_lost_replicas(cluster: &Cluster, workload: &Workload) -> bool {
+    let Some(deploy) = cluster.active_deploy(&workload.project) else { return false };
+    let to = deploy.steps.get(&workload.name).and_then(|step| step.to);
+    let lost = cluster.allocs_of(workload).filter(|alloc| alloc.status.phase == Phase::Lost).count();
+    deploy.target.service(&workload.name).zip(to).is_some_and(|(spec, to)| {
+        spec.update.order == UpdateOrder::StopFirst
+            && lost > lost_replicas_max(to.replicas, &spec.update) as usize
+    })
 }
 
 /// Cause for which replicas are started and stopped.

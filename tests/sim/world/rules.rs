@@ -287,8 +287,8 @@ fn kept_up(loss: &Loss<'_>) -> Option<String> {
 fn stop_first(loss: &Loss<'_>, update: &Update, to: Target) -> Option<String> {
     // A failing replica serves no requests.
     let fails = |alloc: &Alloc| alloc.status.failures > 0 && alloc.status.phase != Phase::Healthy;
-    let old = |alloc: &Alloc| alloc.version != to.version && !fails(alloc);
-    let (old_before, old) = loss.staying(old);
+    let is_old = |alloc: &Alloc| alloc.version != to.version && !fails(alloc);
+    let (old_before, old) = loss.staying(is_old);
     let (_, new) = loss.healthy(|alloc| alloc.version == to.version);
     // One that doesn't serve yet isn't missed.
     let (serving_before, serving) = loss.healthy(|_| true);
@@ -296,7 +296,12 @@ fn stop_first(loss: &Loss<'_>, update: &Update, to: Target) -> Option<String> {
         return None;
     }
     let slots = count(to.replicas);
-    let missing = slots.saturating_sub(old + new);
+    // An update does without lost replicas, unless that leaves none serving.
+    let is_passed_over =
+        |alloc: &&Arc<Alloc>| alloc.status.phase == Phase::Lost && (alloc.stop.is_some() || !is_old(alloc));
+    let lost =
+        if serving > 0 { loss.cluster.allocs_of(loss.workload).filter(is_passed_over).count() } else { 0 };
+    let missing = slots.saturating_sub(old + new + lost);
     (missing > count(update.parallel))
         .then(|| format!("{missing} of {slots} replicas are missing, at most {} may", update.parallel))
 }

@@ -120,6 +120,50 @@ fn of_a_service_that_may_not_run_twice_nobody_is_replaced_who_may_run_on() {
 }
 
 #[test]
+fn stop_first_deploy_updates_the_reachable_replicas_and_the_lost_one_on_its_return() {
+    let mut world = three(UpdateOrder::StopFirst);
+    world.down.insert(NodeId(3));
+    world.settle("shop/web");
+    let id = begin(&mut world, "web2", UpdateOrder::StopFirst);
+    assert_eq!((world.settle("shop/web"), world.outcome(id)), (1, Outcome::Succeeded));
+    assert_eq!(world.images("shop/web"), ["web2"; 2], "the lost replica may still run");
+    assert!(world.cluster.allocs_on(NodeId(3)).all(|alloc| !alloc.is_wanted()));
+
+    world.fails = vec![("web3", Failure::Exited { code: 1 })];
+    assert_eq!(deploy(&mut world, "web3", UpdateOrder::StopFirst), Outcome::Failed);
+    world.down.clear();
+    world.settle("shop/web");
+    assert_eq!((world.images("shop/web"), numbers(&world)), (vec!["web2".to_owned(); 3], vec![0, 1, 2]));
+}
+
+#[test]
+fn deploy_that_would_stop_the_last_replica_waits_for_a_lost_one_and_is_cancelled_at_once() {
+    for replicas in [1, 2] {
+        let mut world = World::new();
+        world.join(2, 1024, &[]);
+        let target = |image| {
+            let mut spec = service("web", image, replicas, &[]);
+            spec.update.order = UpdateOrder::StopFirst;
+            project("shop", vec![spec], vec![])
+        };
+        world.begin(&target("web1"), DeployKind::Deploy);
+        world.settle("shop/web");
+        world.down.insert(NodeId(serving(&world)[0].1));
+        world.settle("shop/web");
+        let id = world.begin(&target("web2"), DeployKind::Deploy);
+        assert_eq!(world.settle("shop/web"), replicas as usize - 1);
+        assert!(world.deploy(id).is_active() && awaits_lost_replicas(&world.cluster, &workload()));
+
+        world.apply(Command::CancelDeploy { deploy: id, outcome: Outcome::Cancelled }).unwrap();
+        world.settle("shop/web");
+        assert_eq!(world.outcome(id), Outcome::Cancelled);
+        world.down.clear();
+        world.settle("shop/web");
+        assert_eq!(world.images("shop/web"), vec!["web1"; replicas as usize]);
+    }
+}
+
+#[test]
 fn a_node_that_is_emptied_gives_its_replicas_away_one_after_the_other_and_gets_none() {
     for order in [UpdateOrder::StartFirst, UpdateOrder::StopFirst] {
         let mut world = three(order);
