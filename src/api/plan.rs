@@ -181,6 +181,8 @@ pub enum WarningCode {
     DataMissing,
     /// A volume needs the space of deleted data that can still be reverted.
     DeletedDataErased,
+    /// A volume with backups becomes disposable.
+    DisposableBackup,
     /// Replicas stop before their successors start.
     Downtime,
     /// The image's `HEALTHCHECK` isn't used.

@@ -58,7 +58,7 @@ use mill_model::spec::defaults::{FIXED_RESOURCES, RESERVATION};
 ///     Records of adoptions. Outdated volumes and epochs. Copies of registry images. Domains. Availability. Disposable volumes.
 ///     Moves within a node. The pauses of backups. Mirrors.
 /// 29. Mirrors that gain, lose and enlarge volumes while they stay in sync. Former copies. New volumes that wait for their mirror.
-///     Primaries that hang.
+///     Primaries that hang. The data of disposable volumes is kept.
 pub const LEVEL: u32 = 29;
 
 /// The first at which a node may say what it is known by in the mesh.
@@ -319,6 +319,9 @@ pub const MIRRORS: u32 = 28;
 
 /// The first level at which a mirror changes without leaving its sync, and keeps the copy of a replaced secondary.
 pub const MIRROR_CHANGES: u32 = 29;
+
+/// The first level at which the data of a disposable volume is kept for a day.
+pub const KEPT_DISPOSABLES: u32 = 29;
 
 /// The first level at which the state records purges.
 pub const PURGE_RECORDS: u32 = 28;

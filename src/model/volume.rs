@@ -162,6 +162,15 @@ pub struct ReplicaPath {
     pub path: String,
 }
 
+/// The role that a kept copy of a volume had.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FormerRole {
+    /// Its services wrote to it.
+    Volume,
+    /// It was a mirror's second copy, and may lack the last writes.
+    Mirror,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -116,11 +116,16 @@ fn judge(cluster: &Cluster, layout: &Layout<'_>, losses: &[Loss]) -> Vec<Verdict
     verdicts.into_values().collect()
 }
 
+/// Returns the end of a remedy. It is empty unless a name suggests a cache, because `disposable` would lose a database.
+fn offer_disposable(names: &[&str], path: &str) -> String {
+    if !names.iter().chain([&path]).any(|name| name.contains("cache")) {
+        return String::new();
+    }
+    format!("; if it may be lost, set `disposable: {path}` in the `x-mill` of each service that mounts it")
+}
+
 fn describe(cluster: &Cluster, Loss { workload, node, obstacle }: &Loss) -> FailureCause {
     let (project, service) = (&workload.project, &workload.name);
-    let disposable = |path| {
-        format!("if it may be lost, set `disposable: {path}` in the `x-mill` of each service that mounts it")
-    };
     let (reason, remedy) = match obstacle {
         Obstacle::NotRunning => {
             (format!("no node runs {service}"), format!("`mill why {workload}` says why, and what to do"))
@@ -128,7 +133,7 @@ fn describe(cluster: &Cluster, Loss { workload, node, obstacle }: &Loss) -> Fail
         Obstacle::Standby(name) => describe_standby(cluster, &VolumeId::new(project, name)),
         Obstacle::Volume { name, path } => (
             format!("{service} needs the volume {name}, which is only on that node"),
-            format!("`availability: high` mirrors it on a second node; {}", disposable(path)),
+            format!("`availability: high` mirrors it on a second node{}", offer_disposable(&[service.as_str(), name.as_str()], path)),
         ),
         Obstacle::Mirror(name) => (
             format!("the mirror that has the volume {name} isn't in sync"),
@@ -139,7 +144,7 @@ fn describe(cluster: &Cluster, Loss { workload, node, obstacle }: &Loss) -> Fail
                 "the data of {service} needs a mirror, but that node or all others lack DRBD or device-mapper"
             ),
             format!(
-                "{INSTALL_DRBD}. Without a mirror, see `standby` for a copy that fails over by command, or `disposable` if the data may be lost"
+                "{INSTALL_DRBD}. Without a mirror, see `standby` for a copy that fails over by command"
             ),
         ),
         Obstacle::SectorSize => (
@@ -149,7 +154,7 @@ fn describe(cluster: &Cluster, Loss { workload, node, obstacle }: &Loss) -> Fail
         ),
         Obstacle::AnonymousVolume(path) => (
             format!("{service} has an anonymous volume at {path}, which its image may declare with VOLUME"),
-            format!("`availability: high` mirrors it if the service has one replica; {}", disposable(path)),
+            format!("`availability: high` mirrors it if the service has one replica{}", offer_disposable(&[service.as_str()], path)),
         ),
         Obstacle::Directory(path) => (
             format!("the directory {path} is only on that node"),

@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use mill_fsm::level::DATA_ORIGINS;
 use mill_fsm::transfer::{Leftover, LeftoverKind, Transfer, TransferState};
 use mill_fsm::{Command, DataCommand};
+use mill_model::volume::FormerRole;
 use mill_model::{Timestamp, TransferId, VolumeId};
 
 use crate::context::Context;
@@ -112,7 +113,16 @@ fn leftover_operations(context: &Context<'_>, leftover: &Leftover) -> Vec<Storag
             return vec![StorageOperation::KeepDiverged { stamp, at: context.now }];
         }
         (LeftoverKind::Mirror { replaced_at }, stamp) => {
-            return vec![StorageOperation::KeepMirrored { stamp, at: replaced_at }];
+            return vec![StorageOperation::KeepReclaimable {
+                stamp,
+                at: replaced_at,
+                source: FormerRole::Mirror,
+            }];
+        }
+        (LeftoverKind::Disposable { discarded_at }, stamp) => {
+            let keep =
+                StorageOperation::KeepReclaimable { stamp, at: discarded_at, source: FormerRole::Volume };
+            return vec![keep, StorageOperation::Discard(stamp)];
         }
         (LeftoverKind::Standby, stamp) => {
             return stamp

@@ -11,6 +11,7 @@ use mill_fsm::Command;
 use mill_fsm::backup::SavedBackup;
 use mill_model::cloud::{Change, Server, VolumeListing};
 use mill_model::mirror::CopyState;
+use mill_model::volume::FormerRole;
 use mill_model::volume::{Disk, Inspection, NewCopy, SyncNumber};
 use mill_model::{AllocId, Bytes, ContainerName, NodeId, Timestamp, TransferId, VolumeId};
 use thiserror::Error;
@@ -79,10 +80,11 @@ pub enum StorageOperation {
         stamp: Timestamp,
         at: Timestamp,
     },
-    /// The same for a mirror's copy of data that a transfer has replaced.
-    KeepMirrored {
+    /// Keeps data that is no longer the volume's for a day, unless its space is needed.
+    KeepReclaimable {
         stamp: Option<Timestamp>,
         at: Timestamp,
+        source: FormerRole,
     },
     Discard(Option<Timestamp>),
     /// Removes a copy unless it has been the volume.
@@ -330,7 +332,7 @@ impl StorageOperation {
             Self::Install(_) => "installing the new copy",
             Self::MountDisk(_) => "mounting",
             Self::UnmountDisk => "unmounting",
-            Self::KeepReplaced { .. } | Self::KeepMirrored { .. } => "keeping the replaced data",
+            Self::KeepReplaced { .. } | Self::KeepReclaimable { .. } => "keeping the replaced data",
             Self::KeepDeleted { .. } | Self::KeepStandby { .. } => "setting the deleted data aside",
             Self::SettleStandby(_) => "applying the last sync",
             Self::KeepDiverged { .. } => "setting the former data aside",

@@ -126,6 +126,35 @@ fn disposable_service_starts_elsewhere_without_its_registry() {
 }
 
 #[test]
+fn disposable_volume_with_backups_gets_a_warning_and_its_data_can_be_reverted() {
+    run_test(async || {
+        let mut nodes = compose_nodes(3).await;
+        let root = Client::on_node(&nodes[0]);
+        root.write(
+            "compose.yaml",
+            "services: {db: {image: registry.test/db:v1, volumes: ['data:/data'], x-mill: {disposable: /data}}}
+volumes: {data: {x-mill: {backup: {schedule: '0 3 * * *'}}}}",
+        );
+        assert!(root.expect("up --yes", Exit::Ok).await.contains("has backups, but starts empty"));
+        let home = host_of(&nodes, "db").await;
+        let row =
+            |node: &TestNode| node.fakes.volumes.directories(&"notes/data".parse().unwrap())[0].join("row");
+        fs::write(row(&nodes[home]), "kept").unwrap();
+
+        nodes[home].lose_power().await;
+        assert!(!row(&nodes[host_of(&nodes, "db").await]).exists());
+        nodes[home].start().await;
+        pass(secs(30)).await;
+        let root = Client::on_node(&nodes[home]);
+        let replaced = root.expect("volume replaced notes/data", Exit::Ok).await;
+        assert!(replaced.contains("deleted"), "{replaced}");
+        root.expect(&format!("volume move notes/data node-{}", home + 1), Exit::Ok).await;
+        root.expect("volume revert notes/data --yes", Exit::Ok).await;
+        assert_eq!(fs::read_to_string(row(&nodes[home])).unwrap(), "kept");
+    });
+}
+
+#[test]
 fn deploy_names_the_lost_replica_for_which_it_waits() {
     run_test(async || {
         let mut nodes = compose_nodes(3).await;

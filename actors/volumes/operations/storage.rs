@@ -52,7 +52,9 @@ pub(super) async fn execute(
         StorageOperation::KeepReplaced { stamp, at } => volumes.keep_replaced(id, stamp, at).await,
         StorageOperation::KeepDeleted { stamp, at } => volumes.keep_deleted(id, stamp, at).await,
         StorageOperation::KeepStandby { stamp, at } => volumes.keep_standby(id, stamp, at).await,
-        StorageOperation::KeepMirrored { stamp, at } => volumes.keep_mirrored(id, stamp, at).await,
+        StorageOperation::KeepReclaimable { stamp, at, source } => {
+            volumes.keep_reclaimable(id, stamp, at, source).await
+        }
         StorageOperation::Discard(stamp) => volumes.discard(id, stamp).await,
         StorageOperation::DiscardIncoming(stamp) => volumes.discard_incoming(id, stamp).await,
         StorageOperation::Remove(stamp) => volumes.remove(id, stamp).await,

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use async_trait::async_trait;
 use mill_model::limits::REPLACED_KEPT_FOR;
+use mill_model::volume::FormerRole;
 use mill_model::{Bytes, Timestamp, VolumeId};
 
 use super::copies::{self, beside};
@@ -62,12 +63,13 @@ pub trait ReplacedCopies {
         at: Timestamp,
     ) -> Result<(), VolumeError>;
 
-    /// Turns a mirror's copy into a reclaimable one. It counts as a standby copy, because it may lack the last writes.
-    async fn keep_mirrored(
+    /// Turns the data with this stamp into a reclaimable copy. That of a mirror counts as a standby copy.
+    async fn keep_reclaimable(
         &self,
         volume: &VolumeId,
         stamp: Option<Timestamp>,
         at: Timestamp,
+        source: FormerRole,
     ) -> Result<(), VolumeError>;
 
     /// Returns the copy to remove next if the disk is nearly full, and reclaiming would help.
@@ -117,10 +119,11 @@ pub(super) fn keep_standby(point: &Path, stamp: Timestamp, at: Timestamp) -> Res
 }
 
 /// The marks come before the name, so that no crash leaves a copy that passes for the primary's.
-pub(super) fn keep_mirrored(
+pub(super) fn keep_reclaimable(
     point: &Path,
     stamp: Option<Timestamp>,
     at: Timestamp,
+    source: FormerRole,
 ) -> Result<(), VolumeError> {
     copies::retire(point, stamp)?;
     let retired = beside(point, "retired", stamp);
@@ -128,7 +131,9 @@ pub(super) fn keep_mirrored(
         return Ok(());
     }
     let synced = retired.join(standby::SYNCED);
-    files::replace(&synced, &[]).map_err(system("write", &synced))?;
+    if source == FormerRole::Mirror {
+        files::replace(&synced, &[]).map_err(system("write", &synced))?;
+    }
     mark_as_reclaimable(&retired)?;
     keep(point, stamp, at)
 }

@@ -7,6 +7,7 @@ use mill_model::{Phase, VolumeId};
 
 use crate::cluster::Cluster;
 use crate::command::{ApplyResult, CommandOutput};
+use crate::level::KEPT_DISPOSABLES;
 use crate::rejected::DataRefusal;
 use crate::transfer::{Leftover, LeftoverKind};
 
@@ -51,8 +52,12 @@ impl Cluster {
         self.drop_standby(id);
         self.unmirror(id);
         if let Some(old) = self.volumes.remove(id) {
-            let stamp = old.stamp();
-            self.leave_over(Leftover { volume: id.clone(), node: old.node, stamp, kind: LeftoverKind::Copy });
+            let mut kind = LeftoverKind::Copy;
+            if self.level >= KEPT_DISPOSABLES && !old.is_blank() {
+                kind = LeftoverKind::Disposable { discarded_at: self.time };
+                self.record_former_data(id, &old, self.time);
+            }
+            self.leave_over(Leftover { volume: id.clone(), node: old.node, stamp: old.stamp(), kind });
         }
     }
 }

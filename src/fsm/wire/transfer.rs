@@ -229,6 +229,7 @@ impl Wire for Leftover {
             LeftoverKind::Standby => (pb::leftover::Kind::Standby, 0),
             LeftoverKind::Diverged => (pb::leftover::Kind::Diverged, 0),
             LeftoverKind::Mirror { replaced_at } => (pb::leftover::Kind::Mirror, replaced_at.0),
+            LeftoverKind::Disposable { discarded_at } => (pb::leftover::Kind::Disposable, discarded_at.0),
         };
         pb::Leftover {
             volume: self.volume.to_string(),
@@ -250,6 +251,9 @@ pub(super) fn leftover(message: &pb::Leftover) -> Result<Leftover, Malformed> {
             pb::leftover::Kind::Standby => LeftoverKind::Standby,
             pb::leftover::Kind::Diverged => LeftoverKind::Diverged,
             pb::leftover::Kind::Mirror => LeftoverKind::Mirror { replaced_at: time(message.replaced_at_ms) },
+            pb::leftover::Kind::Disposable => {
+                LeftoverKind::Disposable { discarded_at: time(message.replaced_at_ms) }
+            }
         },
     })
 }

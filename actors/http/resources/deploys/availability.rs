@@ -1,14 +1,17 @@
 //! Refuses a deploy that can't meet a requirement of high availability, or that drops one without saying so.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use mill_api::plan::{Warning, WarningCode};
 use mill_api::{ApiError, Code};
 use mill_fsm::mirror::mirrored_by;
 use mill_fsm::{Cluster, DeployKind};
-use mill_model::ProjectSpec;
 use mill_model::availability::FailureCause;
 use mill_model::spec::is_disposable;
+use mill_model::{ProjectSpec, VolumeId};
 use mill_views::availability::broken_by;
+use mill_views::plan::Notes;
 
 use super::apply::DeployIntent;
 use crate::caller::Caller;
@@ -56,6 +59,32 @@ pub(super) fn check(
     )
     .because(format!("{project} requires high availability, and would then stop if a node fails"))
     .hint("add a node, or reserve less"))
+}
+
+/// Warns of each volume with backups that a config makes disposable. Data that is worth a backup is rarely a cache.
+pub(super) fn note_disposable_backups(cluster: &Cluster, target: &ProjectSpec, notes: &mut Notes) {
+    let present = cluster.projects.get(&target.name);
+    let present = || present.into_iter().flat_map(|project| project.services.values().map(|it| &*it.spec));
+    let mut seen = BTreeSet::new();
+    for service in &target.services {
+        for mount in service.container.persistent_volumes() {
+            let id = VolumeId::new(&target.name, &mount.name);
+            let mut policies = target.services.iter().flat_map(|it| &it.backups);
+            let has_backups = policies.any(|it| it.volume == id.name && it.schedule != "never")
+                || cluster.volumes.get(&id).is_some_and(|it| it.backups.last.is_some());
+            let is_new =
+                is_disposable(target.services.iter(), &id.name) && !is_disposable(present(), &id.name);
+            if has_backups && is_new && seen.insert(&mount.name) {
+                notes.entry(service.name.clone()).or_default().push(Warning::new(
+                    WarningCode::DisposableBackup,
+                    format!(
+                        "{id} has backups, but starts empty if its node is unreachable for a few seconds"
+                    ),
+                    "remove `disposable` unless the data is a cache; `availability: high` mirrors it",
+                ));
+            }
+        }
+    }
 }
 
 /// An old checkout and a client of Mill 0.3 both leave the setting out.

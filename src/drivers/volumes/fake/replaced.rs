@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use mill_model::volume::FormerRole;
 use mill_model::{Bytes, Timestamp, VolumeId};
 
 use super::{FakeCopy, FakeVolumes};
@@ -81,14 +82,18 @@ impl ReplacedCopies for FakeVolumes {
         self.discard_standby(id, stamp).await
     }
 
-    async fn keep_mirrored(
+    async fn keep_reclaimable(
         &self,
         id: &VolumeId,
         stamp: Option<Timestamp>,
-        _: Timestamp,
+        at: Timestamp,
+        source: FormerRole,
     ) -> Result<(), VolumeError> {
-        // A fake node has no mirrors.
-        self.copies().remove(&(id.clone(), stamp));
+        let old = self.copies().remove(&(id.clone(), stamp));
+        if let Some(old) = old {
+            let copy = ReplacedCopy { is_standby: source == FormerRole::Mirror, ..reclaimable(id, &old, at) };
+            self.replaced_copies().insert(copy, old.directory);
+        }
         Ok(())
     }
 

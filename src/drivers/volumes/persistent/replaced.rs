@@ -5,6 +5,7 @@ use std::path::Path;
 
 use async_trait::async_trait;
 use mill_model::limits::DISK_RECLAIM_PERCENT;
+use mill_model::volume::FormerRole;
 use mill_model::volume::{percent_full, reservable};
 use mill_model::{Bytes, Timestamp, VolumeId};
 use tokio::sync::MutexGuard;
@@ -107,15 +108,16 @@ impl ReplacedCopies for LocalVolumes {
         self.discard_standby(id, stamp).await
     }
 
-    async fn keep_mirrored(
+    async fn keep_reclaimable(
         &self,
         id: &VolumeId,
         stamp: Option<Timestamp>,
         at: Timestamp,
+        source: FormerRole,
     ) -> Result<(), VolumeError> {
         let volume = self.volume(id);
         let turn = volume.turn.lock().await;
-        let kept = volume.off_thread(move |point| replaced::keep_mirrored(point, stamp, at)).await;
+        let kept = volume.off_thread(move |point| replaced::keep_reclaimable(point, stamp, at, source)).await;
         drop(turn);
 
         match kept {

@@ -1,5 +1,7 @@
 //! Tests that deleted data can be brought back, and that it gives way to other data.
 
+use mill_model::volume::FormerRole;
+
 use super::*;
 
 const DELETED_AT: Timestamp = Timestamp(20);
@@ -37,17 +39,20 @@ async fn deleted_volume_keeps_its_files_but_not_its_reserved_space() {
 }
 
 #[tokio::test]
-async fn mirror_copy_of_replaced_data_is_kept_as_a_reclaimable_standby_copy() {
-    let disk = Disk::new();
-    disk.mount(32).await;
-    disk.write("rows", 3).unwrap();
-    for _ in 0..2 {
-        disk.volumes.keep_mirrored(&disk.id, STAMP, DELETED_AT).await.unwrap();
-    }
+async fn former_data_is_kept_as_reclaimable_and_that_of_a_mirror_as_a_standby_copy() {
+    for source in [FormerRole::Volume, FormerRole::Mirror] {
+        let disk = Disk::new();
+        disk.mount(32).await;
+        disk.write("rows", 3).unwrap();
+        for _ in 0..2 {
+            disk.volumes.keep_reclaimable(&disk.id, STAMP, DELETED_AT, source).await.unwrap();
+        }
 
-    let [copy] = &disk.copies().await[..] else { panic!("{:?}", disk.names()) };
-    assert!(copy.is_standby && copy.reclaimable.is_some() && copy.replaced_at == DELETED_AT, "{copy:?}");
-    assert_eq!(disk.rows_after_revert(copy).await.len(), 3);
+        let [copy] = &disk.copies().await[..] else { panic!("{:?}", disk.names()) };
+        assert!(copy.reclaimable.is_some() && copy.replaced_at == DELETED_AT, "{copy:?}");
+        assert_eq!(copy.is_standby, source == FormerRole::Mirror);
+        assert_eq!(disk.rows_after_revert(copy).await.len(), 3);
+    }
 }
 
 #[tokio::test]

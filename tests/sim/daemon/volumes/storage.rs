@@ -54,7 +54,7 @@ impl World {
                 StorageOperation::DiscardStandby(stamp) | StorageOperation::KeepStandby { stamp, .. },
                 Some(files),
             ) => files.discard_incoming(Some(stamp)),
-            (StorageOperation::KeepMirrored { stamp, .. }, Some(files)) => _ = files.take_former(stamp),
+            (StorageOperation::KeepReclaimable { stamp, .. }, Some(files)) => _ = files.take_former(stamp),
             (StorageOperation::KeepDiverged { stamp, .. }, Some(files)) => {
                 files.open(stamp);
                 files.take_former(stamp);
@@ -108,7 +108,7 @@ fn takes_away(operation: &StorageOperation, present: Stamp) -> bool {
         StorageOperation::Install(stamp) => Some(stamp) != present,
         StorageOperation::Discard(stamp)
         | StorageOperation::KeepDiverged { stamp, .. }
-        | StorageOperation::KeepMirrored { stamp, .. }
+        | StorageOperation::KeepReclaimable { stamp, .. }
         | StorageOperation::KeepReplaced { stamp, .. } => stamp == present,
         StorageOperation::Remove(_) | StorageOperation::KeepDeleted { .. } => true,
         _ => false,
