@@ -3,7 +3,9 @@
 use std::net::Ipv4Addr;
 
 use mill_model::spec::VolumeMount;
-use mill_model::{AllocId, AllocStatus, DeployId, NodeId, Phase, Resources, SpecHash, Timestamp, Workload};
+use mill_model::{
+    AllocId, AllocStatus, DeployId, Ended, NodeId, Phase, Resources, SpecHash, Timestamp, Workload,
+};
 use serde::{Deserialize, Serialize};
 
 /// Version of the spec that a replica runs. Equal versions need no restart.
@@ -62,6 +64,8 @@ pub struct Alloc {
     pub seeded_from: Option<AllocId>,
     /// True if it was told to stop, and its writable layer is kept for a successor.
     pub is_layer_retained: bool,
+    /// Its end, if it had completed when it had to leave its node. Its successor then doesn't run.
+    pub completion: Option<Ended>,
     /// Set: it shall stop.
     pub stop: Option<StopReason>,
     /// Last status that the node reported.
@@ -72,6 +76,11 @@ impl Alloc {
     /// Returns true if the alloc should run and hasn't ended.
     pub fn is_wanted(&self) -> bool {
         self.stop.is_none() && !self.status.phase.is_terminal()
+    }
+
+    /// Returns the end of a replica that its node won't start again.
+    pub fn completed_with(&self) -> Option<&Ended> {
+        self.status.last_end.as_ref().filter(|_| self.status.phase == Phase::Completed)
     }
 
     /// Returns true if sidecars can join the alloc's network.

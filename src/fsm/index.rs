@@ -244,6 +244,7 @@ mod tests {
             layer_of: None,
             seeded_from: None,
             is_layer_retained: false,
+            completion: None,
         }
     }
 

@@ -58,7 +58,7 @@ use mill_model::spec::defaults::{FIXED_RESOURCES, RESERVATION};
 ///     Records of adoptions. Outdated volumes and epochs. Copies of registry images. Domains. Availability. Disposable volumes.
 ///     Moves within a node. The pauses of backups. Mirrors.
 /// 29. Mirrors that gain, lose and enlarge volumes while they stay in sync. Former copies. New volumes that wait for their mirror.
-///     Primaries that hang. The data of disposable volumes is kept.
+///     Primaries that hang. The data of disposable volumes is kept. Replacements that stay completed.
 pub const LEVEL: u32 = 29;
 
 /// The first at which a node may say what it is known by in the mesh.
@@ -322,6 +322,9 @@ pub const MIRROR_CHANGES: u32 = 29;
 
 /// The first level at which the data of a disposable volume is kept for a day.
 pub const KEPT_DISPOSABLES: u32 = 29;
+
+/// The first level at which a replica that replaces another outside a deploy depends on the state of its project.
+pub const REPLACEMENTS: u32 = 29;
 
 /// The first level at which the state records purges.
 pub const PURGE_RECORDS: u32 = 28;

@@ -20,7 +20,8 @@ pub(super) fn discard_lost(facts: &LeaderInput<'_>, idle: &DownNodes, decision: 
         seen.extend(ids.iter().cloned());
 
         let users = || ids.iter().flat_map(|id| cluster.volume_users(id));
-        let is_lost = users().next().is_some() && users().all(|(user, _)| user.status.phase == Phase::Lost);
+        let is_lost = users().any(|(user, _)| user.status.phase == Phase::Lost)
+            && users().all(|(user, _)| cluster.allows_discard(user));
         // The data is only given up if that lets the services run again.
         let may_go = |id: &VolumeId| cluster.is_disposable(id) && cluster.transfer_of(id).is_none();
         if is_lost

@@ -36,6 +36,10 @@ pub(super) fn mark_lost(facts: &LeaderInput<'_>, nodes: &DownNodes, decision: &m
             match alloc.status.phase {
                 // It doesn't run, so there is nothing to replace.
                 Phase::Completed if alloc.stop.is_none() => {}
+                // Nor will it run again, so no successor has to wait for its node.
+                Phase::Completed => {
+                    statuses.push(AllocStatus { phase: Phase::Stopped, ..lost(facts, alloc) });
+                }
                 Phase::Lost if !(alloc.is_task && facts.cluster.level >= LOST_TASKS) => {}
                 // The machine is back, and the task still runs.
                 Phase::Lost if alloc.stop.is_none() && !outage.has_lost(&alloc.id) => {}

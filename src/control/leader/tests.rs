@@ -12,6 +12,7 @@ mod places;
 mod previews;
 mod rebalance;
 mod reboots;
+mod replacements;
 mod rollbacks;
 mod run_state;
 mod schedules;

@@ -52,6 +52,7 @@ impl Cluster {
             if !is_task {
                 self.inherit_layer(&mut alloc);
                 alloc.anonymous_volumes = self.attach_anonymous_volumes(&alloc, runnable.container())?;
+                self.prepare_replacement(&mut alloc);
             }
             self.insert_alloc(alloc, touched);
         }
@@ -92,6 +93,7 @@ impl Cluster {
             layer_of: None,
             seeded_from: None,
             is_layer_retained: false,
+            completion: None,
             stop: None,
             status,
         }
@@ -119,7 +121,9 @@ impl Cluster {
             let Some(alloc) = self.allocs.get(id).filter(|alloc| alloc.is_wanted()) else { continue };
             let (deploy, workload) = (alloc.deploy, alloc.workload.clone());
             let is_layer_retained = self.has_heir(alloc, reason);
-            let stopping = Alloc { stop: Some(reason), is_layer_retained, ..alloc.as_ref().clone() };
+            let completion = if reason == StopReason::Moved { self.completion_to_keep(alloc) } else { None };
+            let stopping =
+                Alloc { stop: Some(reason), is_layer_retained, completion, ..alloc.as_ref().clone() };
             self.note_last_use(&stopping);
             self.put_alloc(stopping);
             self.record(EventKind::AllocStopping { deploy, workload, alloc: id.clone(), reason });

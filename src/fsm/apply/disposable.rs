@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use mill_model::spec::is_disposable;
 use mill_model::{Phase, VolumeId};
 
+use crate::alloc::Alloc;
 use crate::cluster::Cluster;
 use crate::command::{ApplyResult, CommandOutput};
-use crate::level::KEPT_DISPOSABLES;
+use crate::level::{KEPT_DISPOSABLES, REPLACEMENTS};
 use crate::rejected::DataRefusal;
 use crate::transfer::{Leftover, LeftoverKind};
 
@@ -31,19 +32,30 @@ impl Cluster {
             })
     }
 
+    /// Returns true if a user of a disposable volume doesn't keep it on its node.
+    pub fn allows_discard(&self, user: &Alloc) -> bool {
+        user.status.phase == Phase::Lost
+            || user.status.phase == Phase::Completed && self.level >= REPLACEMENTS
+    }
+
     pub(super) fn discard_volumes(&mut self, ids: &[VolumeId]) -> ApplyResult {
         let mut lost = BTreeMap::new();
         for id in ids {
             self.check_no_transfer(id)?;
-            if !self.is_disposable(id)
-                || self.volume_users(id).any(|(user, _)| user.status.phase != Phase::Lost)
-            {
+            if !self.is_disposable(id) || !self.volume_users(id).all(|(user, _)| self.allows_discard(user)) {
                 return Err(DataRefusal::Overtaken.into());
             }
             lost.extend(self.volume_users(id).map(|(user, _)| (user.id.clone(), user.clone())));
         }
 
-        self.fence_users(&lost.into_values().collect::<Vec<_>>())?;
+        let users: Vec<Alloc> = lost.into_values().collect();
+        self.fence_users(&users)?;
+        // A job that has set the volume up runs again on the empty one.
+        for user in &users {
+            if let Some(ended) = self.allocs.get(&user.id).filter(|it| it.completion.is_some()) {
+                self.put_alloc(Alloc { completion: None, ..ended.as_ref().clone() });
+            }
+        }
         ids.iter().for_each(|id| self.discard_volume(id));
         Ok(CommandOutput::Plain)
     }

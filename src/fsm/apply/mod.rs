@@ -27,6 +27,7 @@ mod project_changes;
 mod pulls;
 mod purge;
 mod rebalance;
+mod replacements;
 mod secrets;
 mod spawns;
 mod standbys;

@@ -15,6 +15,7 @@ mod mirrors;
 mod network;
 mod notify;
 mod projects;
+mod replacements;
 mod standbys;
 mod trials;
 
@@ -362,6 +363,7 @@ fn written() -> String {
     backups::restores_a_directory(&mut author);
     standbys::fails_over(&mut author);
     mirrors::write_all(&mut author);
+    replacements::write_all(&mut author);
     domains::keeps_records(&mut author);
     image_updates::deploys_a_newer_image(&mut author);
     network::assigns_addresses(&mut author);

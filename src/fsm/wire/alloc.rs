@@ -86,6 +86,7 @@ impl Wire for Alloc {
             layer_of: self.layer_of.as_ref().map(ToString::to_string),
             seeded_from: self.seeded_from.as_ref().map(ToString::to_string),
             is_layer_retained: self.is_layer_retained,
+            completion: self.completion.as_ref().map(Wire::wire),
             stop: self.stop.map(|reason| reason.wire().into()),
             status: Some(self.status.wire()),
         }
@@ -117,6 +118,7 @@ pub(super) fn alloc(
         layer_of: message.layer_of.map(|id| text(&id, "alloc id")).transpose()?,
         seeded_from: message.seeded_from.map(|id| text(&id, "alloc id")).transpose()?,
         is_layer_retained: message.is_layer_retained,
+        completion: message.completion.map(ended).transpose()?,
         stop,
         status: status(required(message.status, "alloc status")?)?,
     })

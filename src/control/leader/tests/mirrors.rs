@@ -1,6 +1,7 @@
 //! Tests the plans for mirrors, and the transfers and failovers that use them.
 
 mod disk_space;
+mod jobs;
 mod restores;
 
 use std::collections::BTreeSet;

@@ -1,0 +1,22 @@
+//! Tests jobs that have set a mirrored volume up.
+
+use super::super::replacements::{complete, replica};
+use super::*;
+
+#[test]
+fn completed_job_follows_a_failover_without_running_again() {
+    let user = |name| ServiceSpec {
+        availability: Some(Availability::High),
+        ..mounting(name, &["data", "wal"], true)
+    };
+    let mut world = in_sync_with(vec![user("a"), ServiceSpec { may_end: true, ..user("job") }]);
+    complete(&mut world, "job");
+    world.down.insert(NodeId(1));
+    rest(&mut world);
+    world.pass(Duration::from_secs(1));
+    step(&mut world, 2, MirrorStep::Promote);
+    rest(&mut world);
+
+    let found = ["a", "job"].map(|name| replica(&world, name)).map(|it| (it.node.0, it.status.phase));
+    assert_eq!(found, [(2, Phase::Healthy), (2, Phase::Completed)]);
+}

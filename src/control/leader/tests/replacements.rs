@@ -1,0 +1,91 @@
+//! Tests replicas that replace others outside a deploy.
+
+use mill_fsm::Alloc;
+use mill_model::spec::UpdateOrder;
+use mill_model::{Ended, Incarnation, Term};
+
+use super::volumes::{mounting, three_nodes};
+use super::*;
+use crate::dispatch::{Inventory, Order};
+use crate::leader::session::Session;
+
+fn deployed(services: Vec<ServiceSpec>) -> World {
+    let mut world = three_nodes();
+    world.begin(&project("shop", services, vec![]), DeployKind::Deploy);
+    world.settle("shop/job");
+    world
+}
+
+/// Returns a service's newest replica.
+pub(super) fn replica(world: &World, service: &str) -> Arc<Alloc> {
+    let own = world.cluster.allocs.values().filter(|it| it.workload.name.as_str() == service);
+    Arc::clone(own.max_by_key(|it| (it.placed_at, it.is_live())).unwrap())
+}
+
+/// Lets a service's newest replica exit with 0.
+pub(super) fn complete(world: &mut World, service: &str) {
+    let alloc = replica(world, service);
+    let end =
+        Ended { incarnation: Incarnation(1), failure: None, at: world.now, code: Some(0), overdue: false };
+    let revision = alloc.status.revision + 1;
+    let status =
+        AllocStatus { phase: Phase::Completed, revision, last_end: Some(end), ..alloc.status.clone() };
+    world.apply(Command::ReportAllocs { node: alloc.node, statuses: vec![status] }).unwrap();
+}
+
+/// Returns true if a new session would order the start of a service's newest replica.
+fn is_ordered(world: &World, service: &str) -> bool {
+    let alloc = replica(world, service);
+    let mut session = Session::open(alloc.node, Term(1), &Inventory::default());
+    let orders = session.next(&world.cluster, &PrefetchPlan::new()).orders;
+    orders.iter().any(|order| matches!(order, Order::Run { .. }) && order.alloc() == Some(&alloc.id))
+}
+
+fn job(image: &str, order: UpdateOrder) -> ServiceSpec {
+    let mut spec = ServiceSpec { may_end: true, ..service("job", image, 1, &[]) };
+    spec.update.order = order;
+    spec
+}
+
+#[test]
+fn completed_replica_leaves_its_node_without_running_again() {
+    let drain = |node| Command::DrainNode { node, drains: true };
+    for order in [UpdateOrder::StartFirst, UpdateOrder::StopFirst] {
+        let mut world = deployed(vec![job("job1", order)]);
+        complete(&mut world, "job");
+        for leave in [drain, Command::RemoveNode] {
+            let old = replica(&world, "job");
+            world.apply(leave(old.node)).unwrap();
+            world.settle("shop/job");
+            let new = replica(&world, "job");
+            assert!(new.node != old.node && new.is_wanted() && !world.cluster.allocs[&old.id].is_live());
+            assert!(new.status.phase == Phase::Completed && !is_ordered(&world, "job"), "{order:?}: {new:?}");
+        }
+    }
+}
+
+#[test]
+fn deploy_replaces_a_completed_replica_whose_node_is_down() {
+    let mut world = deployed(vec![job("job1", UpdateOrder::StopFirst)]);
+    complete(&mut world, "job");
+    world.down.insert(replica(&world, "job").node);
+    let id =
+        world.begin(&project("shop", vec![job("job2", UpdateOrder::StopFirst)], vec![]), DeployKind::Deploy);
+    world.settle("shop/job");
+    assert_eq!((world.outcome(id), world.images("shop/job")), (Outcome::Succeeded, vec!["job2".to_owned()]));
+}
+
+#[test]
+fn completed_job_frees_a_disposable_volume_and_sets_the_new_one_up() {
+    let user =
+        |name| ServiceSpec { disposable: vec!["/files".to_owned()], ..mounting(name, &["files"], true) };
+    let mut world = deployed(vec![ServiceSpec { may_end: true, ..user("job") }, user("web")]);
+    complete(&mut world, "job");
+    let home = replica(&world, "web").node;
+    world.down.insert(home);
+    world.settle("shop/web");
+    for service in ["job", "web"] {
+        let new = replica(&world, service);
+        assert!(new.node != home && new.status.phase == Phase::Healthy, "{new:?}");
+    }
+}

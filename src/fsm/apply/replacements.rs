@@ -1,0 +1,52 @@
+//! Decides how a replica begins that replaces another outside a deploy, as after a node's failure or in a drain.
+//!
+//! # Why
+//! A replica that has completed must not run again only because it leaves its node: it may be a migration. Its successor is
+//! placed as completed, and no node starts it. So it follows its volumes, and everything that counts replicas sees it.
+
+use mill_model::{Ended, Phase};
+
+use crate::alloc::Alloc;
+use crate::cluster::Cluster;
+use crate::deploy::StepState;
+use crate::level::REPLACEMENTS;
+
+impl Cluster {
+    pub(super) fn prepare_replacement(&self, new: &mut Alloc) {
+        let step = self.active_deploy(&new.workload.project).and_then(|it| it.steps.get(&new.workload.name));
+        let is_of_deploy =
+            step.is_some_and(|it| matches!(it.state, StepState::Rolling | StepState::RollingBack));
+        if self.level < REPLACEMENTS || is_of_deploy {
+            return;
+        }
+        if let Some(end) = self.inherited_completion(new) {
+            new.status.phase = Phase::Completed;
+            new.status.last_end = Some(end.clone());
+        }
+    }
+
+    /// Returns the value of [`Alloc::completion`] for a replica that leaves its node.
+    pub(super) fn completion_to_keep(&self, alloc: &Alloc) -> Option<Ended> {
+        alloc.completed_with().filter(|_| self.level >= REPLACEMENTS).cloned()
+    }
+
+    fn inherited_completion(&self, new: &Alloc) -> Option<&Ended> {
+        let services = &self.projects.get(&new.workload.project)?.services;
+        let spec = &services.get(&new.workload.name)?.spec;
+        // Their work belongs to one node or one network namespace.
+        let is_local = spec.per_node
+            || spec.container.network_owner().is_some()
+            || services.values().any(|other| other.spec.container.network_owner() == Some(&spec.name));
+        if is_local {
+            return None;
+        }
+
+        let earlier = self.allocs_of(&new.workload).filter(|old| old.index == new.index && !old.is_task);
+        let old = earlier.max_by_key(|old| (old.is_wanted(), old.placed_at))?;
+        if old.version != new.version {
+            return None;
+        }
+        // With start-first, it is stopped only after its successor is placed.
+        if old.is_wanted() { old.completed_with() } else { old.completion.as_ref() }
+    }
+}
