@@ -184,7 +184,7 @@ const TASK_OWN: &[Field] = &[
 const DEPENDS_ON: Field = field(
     "depends-on",
     "a list of service and task names",
-    "Start order within a deploy: wait until these services are healthy and these tasks have succeeded.",
+    "Start order in a deploy and after a node's failure: wait until these services are healthy and these tasks have succeeded.",
     "depends-on \"db\" \"migrate\"",
 )
 .repeats()

@@ -66,6 +66,8 @@ pub struct Alloc {
     pub is_layer_retained: bool,
     /// Its end, if it had completed when it had to leave its node. Its successor then doesn't run.
     pub completion: Option<Ended>,
+    /// True while its node isn't told to run it, because it replaces another replica and must start after its dependencies.
+    pub awaits_dependencies: bool,
     /// Set: it shall stop.
     pub stop: Option<StopReason>,
     /// Last status that the node reported.

@@ -124,6 +124,8 @@ pub enum Command {
         node: NodeId,
         statuses: Vec<AllocStatus>,
     },
+    /// Lets replicas start that wait for their dependencies.
+    StartAllocs(Vec<AllocId>),
     /// Forgets ended allocs; others are passed over.
     ForgetAllocs(Vec<AllocId>),
     /// Forgets a project of which nothing runs, with its history.

@@ -245,6 +245,7 @@ mod tests {
             seeded_from: None,
             is_layer_retained: false,
             completion: None,
+            awaits_dependencies: false,
         }
     }
 

@@ -58,7 +58,7 @@ use mill_model::spec::defaults::{FIXED_RESOURCES, RESERVATION};
 ///     Records of adoptions. Outdated volumes and epochs. Copies of registry images. Domains. Availability. Disposable volumes.
 ///     Moves within a node. The pauses of backups. Mirrors.
 /// 29. Mirrors that gain, lose and enlarge volumes while they stay in sync. Former copies. New volumes that wait for their mirror.
-///     Primaries that hang. The data of disposable volumes is kept. Replacements that stay completed.
+///     Primaries that hang. The data of disposable volumes is kept. Replacements that stay completed, or wait for their dependencies.
 pub const LEVEL: u32 = 29;
 
 /// The first at which a node may say what it is known by in the mesh.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use mill_api::why::{Reason, Why};
-use mill_control::leader::{explain, explain_spawn};
+use mill_control::leader::{awaited, explain, explain_spawn};
 use mill_control::prefetch::PrefetchState;
 use mill_fsm::{Alloc, Runnable, StepReason, StepState};
 use mill_model::spec::UpdateOrder;
@@ -177,6 +177,9 @@ fn coming(view: &View<'_>, alloc: &Alloc) -> Option<Reason> {
         return None;
     }
     let what = match status.phase {
+        Phase::Pending if let Some(dependency) = awaited(view.cluster, alloc).first() => {
+            format!("{id} waits for `{}`, on which it depends", dependency.name)
+        }
         Phase::Pending if status.ailment.is_none() => format!("{id} is placed and waits for its node"),
         Phase::Pulling => match view.pulling(alloc) {
             Some(pulling) => format!("the image of {id} is being fetched: {pulling}"),

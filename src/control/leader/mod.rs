@@ -7,6 +7,7 @@
 
 pub mod availability;
 mod deletions;
+mod dependencies;
 mod deploys;
 pub mod disks;
 mod disposable;
@@ -50,6 +51,7 @@ use mill_model::{NodeId, Phase, ServiceSpec, Timestamp, Timings, Workload};
 use mill_scheduler::Unplaceable;
 pub use mill_scheduler::excluded;
 
+pub use dependencies::awaited;
 pub use fetches::ahead;
 pub use forecast::{Forecast, forecast, in_order};
 pub use losses::probed_allocs;
@@ -190,6 +192,7 @@ pub fn decide(facts: &LeaderInput<'_>, random: &mut dyn FnMut() -> u64) -> Decis
         deploys::advance(facts, deploy, &mut placing, &mut decision);
     }
     replica_counts::reconcile_services(facts, &mut placing, &mut decision);
+    dependencies::start_ready(facts, &mut decision);
     sidecar_rollout::stop_with_owners(facts.cluster, &mut decision);
     schedules::start_due(facts, &mut placing, &mut decision);
     spawns::place(facts, &mut placing, &mut decision);

@@ -138,7 +138,7 @@ impl Session {
                 dispatch.orders.extend(self.remind(cluster, alloc));
             }
             match (self.held.get(&alloc.id).copied(), alloc.stop) {
-                (None, None) if alloc.status.phase == Phase::Completed => {}
+                (None, None) if alloc.status.phase == Phase::Completed || alloc.awaits_dependencies => {}
                 (None, None) if self.without_ports.contains(&alloc.id) || !cluster.has_disks(alloc) => {}
                 (None, None) => dispatch.orders.extend(self.run(cluster, alloc)),
                 (None, Some(_)) if alloc.status.revision == 0 => {

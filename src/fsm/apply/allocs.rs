@@ -94,6 +94,7 @@ impl Cluster {
             seeded_from: None,
             is_layer_retained: false,
             completion: None,
+            awaits_dependencies: false,
             stop: None,
             status,
         }

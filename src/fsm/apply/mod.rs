@@ -131,6 +131,7 @@ impl Cluster {
             Command::PlaceAllocs(allocs) => self.place_allocs(allocs, touched),
             Command::StopAllocs { allocs, reason } => self.stop_allocs(&allocs, reason),
             Command::ReportAllocs { node, statuses } => self.report_allocs(node, statuses, touched),
+            Command::StartAllocs(allocs) => Ok(self.start_allocs(&allocs)),
             Command::ForgetAllocs(allocs) => self.forget_allocs(&allocs),
             Command::ForgetProject(project) => self.forget_project(&project),
             Command::SetSecret { secret, sealed, by } => self.set_secret(secret, sealed, by, touched),

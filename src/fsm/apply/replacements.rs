@@ -1,13 +1,15 @@
 //! Decides how a replica begins that replaces another outside a deploy, as after a node's failure or in a drain.
 //!
 //! # Why
-//! A replica that has completed must not run again only because it leaves its node: it may be a migration. Its successor is
-//! placed as completed, and no node starts it. So it follows its volumes, and everything that counts replicas sees it.
+//! - A replica that has completed must not run again only because it leaves its node: it may be a migration. Its successor is
+//!   placed as completed, and no node starts it. So it follows its volumes, and everything that counts replicas sees it.
+//! - A replica with dependencies is placed at once, and only its start waits. No other replica can take its room meanwhile.
 
-use mill_model::{Ended, Phase};
+use mill_model::{AllocId, Ended, Phase};
 
 use crate::alloc::Alloc;
 use crate::cluster::Cluster;
+use crate::command::CommandOutput;
 use crate::deploy::StepState;
 use crate::level::REPLACEMENTS;
 
@@ -22,7 +24,20 @@ impl Cluster {
         if let Some(end) = self.inherited_completion(new) {
             new.status.phase = Phase::Completed;
             new.status.last_end = Some(end.clone());
+            return;
         }
+        let service =
+            self.projects.get(&new.workload.project).and_then(|it| it.services.get(&new.workload.name));
+        new.awaits_dependencies = service.is_some_and(|it| !it.spec.depends_on.is_empty());
+    }
+
+    pub(super) fn start_allocs(&mut self, allocs: &[AllocId]) -> CommandOutput {
+        for id in allocs {
+            if let Some(alloc) = self.allocs.get(id).filter(|alloc| alloc.awaits_dependencies) {
+                self.put_alloc(Alloc { awaits_dependencies: false, ..alloc.as_ref().clone() });
+            }
+        }
+        CommandOutput::Plain
     }
 
     /// Returns the value of [`Alloc::completion`] for a replica that leaves its node.

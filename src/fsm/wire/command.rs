@@ -144,6 +144,7 @@ impl Wire for Command {
             Command::DeleteSecret { secret, by } => {
                 Kind::DeleteSecret(pb::DeleteSecret { secret: secret.to_string(), by: by.clone() })
             }
+            Command::StartAllocs(allocs) => Kind::StartAllocs(pb::StartAllocs { allocs: ids(allocs) }),
             Command::ForgetAllocs(allocs) => Kind::ForgetAllocs(pb::ForgetAllocs { allocs: ids(allocs) }),
             Command::CreateToken(new) => Kind::CreateToken(new.wire()),
             Command::RevokeToken { token, even_last_admin } => {
@@ -297,6 +298,7 @@ fn command(kind: Kind, level: u32) -> Result<Command, Malformed> {
         Kind::DeleteSecret(message) => {
             Command::DeleteSecret { secret: text(&message.secret, "secret")?, by: message.by }
         }
+        Kind::StartAllocs(message) => Command::StartAllocs(texts(&message.allocs, "alloc id")?),
         Kind::ForgetAllocs(message) => Command::ForgetAllocs(texts(&message.allocs, "alloc id")?),
         Kind::CreateToken(message) => Command::CreateToken(new_token(message)?),
         Kind::RevokeToken(message) => {

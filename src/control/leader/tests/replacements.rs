@@ -2,11 +2,12 @@
 
 use mill_fsm::Alloc;
 use mill_model::spec::UpdateOrder;
-use mill_model::{Ended, Incarnation, Term};
+use mill_model::{Ended, Incarnation, TaskSpec, Term};
 
 use super::volumes::{mounting, three_nodes};
 use super::*;
 use crate::dispatch::{Inventory, Order};
+use crate::leader::dependencies::RETURN_WAIT;
 use crate::leader::session::Session;
 
 fn deployed(services: Vec<ServiceSpec>) -> World {
@@ -87,5 +88,71 @@ fn completed_job_frees_a_disposable_volume_and_sets_the_new_one_up() {
     for service in ["job", "web"] {
         let new = replica(&world, service);
         assert!(new.node != home && new.status.phase == Phase::Healthy, "{new:?}");
+    }
+}
+
+/// Deploys services on the first node, and lets that fail. `db` then starts, and doesn't become healthy by itself.
+fn failed_together(services: Vec<ServiceSpec>, tasks: Vec<TaskSpec>) -> World {
+    let mut world = World::new();
+    world.begin(&project("shop", services, tasks), DeployKind::Deploy);
+    world.settle("shop/db");
+    world.join(2, 1024, &[]);
+    world.down.insert(NodeId(1));
+    while world.decide() {}
+    world
+}
+
+fn report(world: &mut World, service: &str, phase: Phase, failures: u32) {
+    let alloc = replica(world, service);
+    let status = AllocStatus { phase, failures, revision: alloc.status.revision + 1, ..alloc.status.clone() };
+    world.apply(Command::ReportAllocs { node: alloc.node, statuses: vec![status] }).unwrap();
+    while world.decide() {}
+}
+
+fn started(world: &World) -> [bool; 3] {
+    ["worker", "api", "web"].map(|service| is_ordered(world, service))
+}
+
+/// `worker` needs the start of `db`, `api` its health through a migration, and `web` needs `api`.
+fn application() -> World {
+    let worker =
+        ServiceSpec { awaits_start: vec!["db".parse().unwrap()], ..service("worker", "w", 1, &["db"]) };
+    let migrate = TaskSpec { depends_on: vec!["db".parse().unwrap()], ..task("migrate", "m") };
+    let services =
+        [service("db", "d", 1, &[]), service("api", "a", 1, &["migrate"]), service("web", "w", 1, &["api"])];
+    failed_together(services.into_iter().chain([worker]).collect(), vec![migrate])
+}
+
+#[test]
+fn replacements_start_in_the_order_of_a_deploy_and_fetch_their_images_meanwhile() {
+    let mut world = application();
+    assert!(is_ordered(&world, "db"));
+    assert_eq!(started(&world), [false; 3]);
+    assert!(world.decided().fetches[&NodeId(2)].keys().any(|image| image.repository == "a"));
+
+    report(&mut world, "db", Phase::Running, 0);
+    world.pass(RETURN_WAIT * 3);
+    while world.decide() {}
+    assert_eq!(started(&world), [true, false, false]);
+    report(&mut world, "db", Phase::Healthy, 0);
+    assert_eq!(started(&world), [true, true, false]);
+    report(&mut world, "api", Phase::Healthy, 0);
+    assert_eq!(started(&world), [true; 3]);
+}
+
+#[test]
+fn replacement_starts_without_a_dependency_that_fails_or_never_becomes_healthy() {
+    for (phase, failures, wait) in
+        [(Phase::Waiting, 3, RETURN_WAIT), (Phase::Running, 0, defaults::UPDATE_DEADLINE)]
+    {
+        let mut world = application();
+        report(&mut world, "db", phase, failures);
+        world.pass(wait - Duration::from_secs(1));
+        while world.decide() {}
+        assert!(!is_ordered(&world, "api"), "{phase}");
+        assert_eq!(world.decided().wake, Some(world.now.after(Duration::from_secs(1))));
+        world.pass(Duration::from_secs(1));
+        while world.decide() {}
+        assert!(is_ordered(&world, "api"), "{phase}");
     }
 }

@@ -248,7 +248,7 @@ impl World {
                 (Phase::Stopping, Some(_), _) if is_finishing => continue,
                 (_, Some(_), _) if is_finishing => status.phase = Phase::Stopping,
                 (_, Some(_), _) => status.phase = Phase::Stopped,
-                (Phase::Pending, None, _) => {
+                (Phase::Pending, None, _) if !alloc.awaits_dependencies => {
                     status.phase = Phase::Starting;
                     status.incarnation = Incarnation(1);
                     let declared = &self.cluster.runnables[&alloc.version.hash].container().ports;

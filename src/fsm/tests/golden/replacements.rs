@@ -6,6 +6,7 @@ use super::*;
 
 pub(super) fn write_all(author: &mut Author) {
     stays_completed(author);
+    waits_for_a_dependency(author);
 }
 
 fn stays_completed(author: &mut Author) {
@@ -22,6 +23,20 @@ fn stays_completed(author: &mut Author) {
     let id: AllocId = "setup-3333".parse().unwrap();
     author.writes(4, Command::PlaceAllocs(vec![NewAlloc { id: id.clone(), ..first }]));
     assert_eq!(author.cluster.allocs[&id].status.phase, Phase::Completed);
+}
+
+fn waits_for_a_dependency(author: &mut Author) {
+    let spec = ServiceSpec {
+        depends_on: vec![name(1)],
+        ..ServiceSpec::new(name(0), "r.test/app:v1".parse().unwrap())
+    };
+    let first = deploy(author, "ordered", spec);
+    let ids: [AllocId; 2] = ["ordered-3333", "ordered-4444"].map(|id| id.parse().unwrap());
+    for id in &ids {
+        author.writes(4, Command::PlaceAllocs(vec![NewAlloc { id: id.clone(), ..first.clone() }]));
+    }
+    author.writes(4, Command::StartAllocs(ids[..1].to_vec()));
+    assert_eq!(ids.map(|id| author.cluster.allocs[&id].awaits_dependencies), [false, true]);
 }
 
 /// Deploys a project with one service, and returns its replica.
