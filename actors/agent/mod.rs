@@ -277,6 +277,7 @@ impl Agent {
                     self.addresses.insert(alloc, address);
                 }
                 Effect::Stop { alloc } => self.stop(ctx, &alloc),
+                Effect::Retry { alloc } => self.tell(&alloc, alloc::Msg::Retry),
                 Effect::SetGrace { alloc, grace } => self.tell(&alloc, alloc::Msg::SetGrace(grace)),
                 Effect::Heard { alloc, heard } => self.tell(&alloc, alloc::Msg::Heard(heard)),
                 Effect::Forget { alloc } => self.forget(ctx, alloc),

@@ -64,6 +64,8 @@ pub enum Msg {
     Withdraw(Reply<u64>),
     /// See [`Input::Halt`]. The same reply comes when the container is gone.
     Halt(Option<Reply<u64>>),
+    /// See [`Input::Retry`].
+    Retry,
     /// Replaces the time from the stop signal to SIGKILL.
     SetGrace(Duration),
     /// Status of the alloc that was reported elsewhere.
@@ -192,6 +194,7 @@ impl Actor for Alloc {
                 self.halted = reply.or(self.halted.take());
                 self.take(ctx, Input::Halt).await
             }
+            Msg::Retry => self.take(ctx, Input::Retry).await,
             Msg::SetGrace(grace) => self.take(ctx, Input::SetGrace(grace)).await,
             Msg::Heard(heard) => {
                 self.take(ctx, Input::Heard(heard)).await?;

@@ -44,6 +44,12 @@ pub enum Order {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         grace: Option<Duration>,
     },
+    /// End its restart delay, because its dependencies have become healthy. From level 29 on.
+    Retry {
+        /// Of the leader.
+        term: Term,
+        alloc: AllocId,
+    },
     /// It is over and no longer listed: remove its logs and all that is known of it.
     Forget {
         /// Of the leader.
@@ -65,6 +71,7 @@ impl Order {
         match self {
             Self::Run { term, .. }
             | Self::Stop { term, .. }
+            | Self::Retry { term, .. }
             | Self::Forget { term, .. }
             | Self::Fetch { term, .. } => *term,
         }
@@ -74,7 +81,7 @@ impl Order {
     pub fn alloc(&self) -> Option<&AllocId> {
         match self {
             Self::Run { assignment, .. } => Some(&assignment.alloc),
-            Self::Stop { alloc, .. } | Self::Forget { alloc, .. } => Some(alloc),
+            Self::Stop { alloc, .. } | Self::Retry { alloc, .. } | Self::Forget { alloc, .. } => Some(alloc),
             Self::Fetch { .. } => None,
         }
     }

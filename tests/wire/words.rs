@@ -130,6 +130,7 @@ fn orders() -> Vec<Order> {
     let image: ImageRef = "r.test/app:v1".parse().unwrap();
     let rest = [
         Order::Stop { term, alloc: alloc(), grace: None },
+        Order::Retry { term, alloc: alloc() },
         Order::Forget { term, alloc: alloc() },
         Order::Fetch { term, images: [(image, DeployId(4))].into() },
     ];

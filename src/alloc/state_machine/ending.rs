@@ -192,6 +192,20 @@ impl AllocStateMachine {
         self.set_timer(TimerKind::Backoff, self.left_of(whole, self.record.status.since));
     }
 
+    /// The failures so far say nothing about the program or its node. They still use up `max-restarts`.
+    pub(super) fn retry(&mut self) {
+        let may_be_dependency = |it: &Failure| it.is_crash() || matches!(it, Failure::Unhealthy { .. });
+        if !self.record.status.last_failure().is_some_and(may_be_dependency)
+            || self.timers.remove(&TimerKind::Backoff).is_none()
+        {
+            return;
+        }
+        if self.record.assignment.container.options.max_restarts.is_none() {
+            self.forgive();
+        }
+        self.begin();
+    }
+
     /// Ends it for good, once its containers are gone.
     fn last(&mut self, phase: Phase) {
         self.record.ending = None;

@@ -27,6 +27,8 @@ pub enum Input {
     Withdraw,
     /// The machine shuts down: stop the container, and start no other.
     Halt,
+    /// Its dependencies have become healthy: end the restart delay after a crash.
+    Retry,
     /// The image is here.
     Pulled { incarnation: Incarnation },
     /// The image can't be had.

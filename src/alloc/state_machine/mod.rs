@@ -226,6 +226,7 @@ impl AllocStateMachine {
             Input::Halt => self.halt(),
             _ if !self.resumed => {}
             Input::Withdraw => self.withdraw(),
+            Input::Retry => self.retry(),
             Input::Pulled { incarnation } => self.pulled(incarnation),
             Input::PullFailed { incarnation, failure } => self.pull_failed(incarnation, failure),
             Input::Made { incarnation } => self.made(incarnation),

@@ -46,6 +46,22 @@ fn a_crash_loop_waits_1_5_30_60_60_and_is_given_back_at_the_fifth() {
 }
 
 #[test]
+fn retry_ends_the_restart_delay_and_does_nothing_to_a_running_container() {
+    let mut story = TestLifecycle::running(plain(), None);
+    story.exit(1);
+    let (delay, _) = story.timers[&TimerKind::Backoff];
+    story.feed(Input::Retry);
+    assert!(story.has(&Effect::Pull { incarnation: Incarnation(2) }));
+    assert_eq!(story.life.status().failures, 0);
+
+    let mut story = story.run(2);
+    for input in [Input::Fired(delay), Input::Retry] {
+        story.feed(input);
+        assert_eq!(story.effects, []);
+    }
+}
+
+#[test]
 fn ten_minutes_of_health_forget_the_failures_and_less_does_not() {
     let mut story = TestLifecycle::running(plain(), None);
     story.exit(1);

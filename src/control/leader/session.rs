@@ -7,11 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use mill_alloc::{Assignment, FirstRequest, Kind, LastReported, Predecessor};
+use mill_fsm::level::REPLACEMENTS;
 use mill_fsm::{Alloc, Cluster, Command, Runnable};
 use mill_model::limits::REPORTS_PER_BATCH_MAX;
 use mill_model::spec::UpdateOrder;
 use mill_model::{AllocId, AllocStatus, NodeId, Phase, Term};
 
+use super::dependencies;
 use crate::dispatch::{Ack, Batch, Inventory, Order, Outcome, Refusal};
 use crate::prefetch::PrefetchPlan;
 use crate::services::{fill_container, fill_health};
@@ -30,6 +32,8 @@ pub struct Session {
     without_ports: BTreeSet<AllocId>,
     /// Allocs that it never began, and whose end was said for it.
     never_begun: BTreeSet<AllocId>,
+    /// Allocs that were in a restart delay while one of their dependencies wasn't healthy.
+    without_dependencies: BTreeSet<AllocId>,
     /// True while a round isn't answered.
     is_ordering: bool,
     /// True once the node knows that it has all orders of the state as it was at the beginning.
@@ -89,6 +93,7 @@ impl Session {
             fetches: inventory.fetches.clone(),
             without_ports: BTreeSet::new(),
             never_begun: BTreeSet::new(),
+            without_dependencies: BTreeSet::new(),
             is_ordering: false,
             is_caught_up: false,
         }
@@ -157,12 +162,15 @@ impl Session {
                     }
                     dispatch.orders.push(order);
                 }
-                (Some(_), _) => {}
+                (Some(_), None) => dispatch.orders.extend(self.retry(cluster, alloc)),
+                (Some(_), Some(_)) => {}
             }
         }
         if !never_begun.is_empty() {
             dispatch.command = Some(Command::ReportAllocs { node: self.node, statuses: never_begun });
         }
+        self.without_dependencies
+            .retain(|id| cluster.allocs.get(id).is_some_and(|it| it.status.failures > 0));
         dispatch.orders.extend(self.clear(cluster));
         dispatch
     }
@@ -171,6 +179,19 @@ impl Session {
         let order = self.remind(cluster, alloc)?;
         self.held.insert(alloc.id.clone(), KnownAlloc { ended: false, told: LastOrder::Run });
         Some(order)
+    }
+
+    /// Ends a restart delay once, when the dependencies have become healthy. Many programs exit without their database.
+    fn retry(&mut self, cluster: &Cluster, alloc: &Alloc) -> Option<Order> {
+        if alloc.status.phase != Phase::Waiting || cluster.level < REPLACEMENTS {
+            return None;
+        }
+        if !dependencies::of(cluster, &alloc.workload).iter().all(|it| it.is_healthy(cluster)) {
+            self.without_dependencies.insert(alloc.id.clone());
+            return None;
+        }
+        let was_waiting = self.without_dependencies.remove(&alloc.id);
+        was_waiting.then(|| Order::Retry { term: self.term, alloc: alloc.id.clone() })
     }
 
     /// Its node had it, and has lost its memory of it; what it ran may still be there. It begins it again, only to

@@ -35,6 +35,8 @@ pub enum Effect {
     Begin(StartAlloc),
     /// Give its life [`mill_alloc::Input::Stop`].
     Stop { alloc: AllocId },
+    /// Give its life [`mill_alloc::Input::Retry`].
+    Retry { alloc: AllocId },
     /// Give its life [`mill_alloc::Input::SetGrace`].
     SetGrace { alloc: AllocId, grace: Duration },
     /// Give its life [`mill_alloc::Input::Heard`].
@@ -218,6 +220,10 @@ impl AgentCore {
             Ok(()) => match order {
                 Order::Run { assignment, heard, .. } => self.run(assignment, heard, taken, now),
                 Order::Stop { alloc, grace, .. } => self.stop(alloc, grace),
+                Order::Retry { alloc, .. } if self.allocs.contains_key(&alloc) => {
+                    (Outcome::Accepted, vec![Effect::Retry { alloc }])
+                }
+                Order::Retry { .. } => (Outcome::Unknown, vec![]),
                 Order::Forget { alloc, .. } => self.forget(alloc),
                 Order::Fetch { images, .. } => (Outcome::Accepted, self.errands.want(&images)),
             },

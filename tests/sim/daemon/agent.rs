@@ -179,6 +179,7 @@ impl World {
                 }
             };
             match effect {
+                Effect::Retry { alloc } => tell(alloc, Input::Retry),
                 Effect::SetGrace { alloc, grace } => tell(alloc, Input::SetGrace(grace)),
                 Effect::Stop { alloc } => tell(alloc, Input::Stop),
                 Effect::Heard { alloc, heard } => tell(alloc, Input::Heard(heard)),
@@ -302,6 +303,7 @@ const fn word(order: &Order) -> &'static str {
     match order {
         Order::Run { .. } => "Run",
         Order::Stop { .. } => "Stop",
+        Order::Retry { .. } => "Retry",
         Order::Forget { .. } => "Forget",
         Order::Fetch { .. } => "Fetch",
     }

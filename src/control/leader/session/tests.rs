@@ -32,6 +32,7 @@ fn word(order: &Order) -> &'static str {
     match order {
         Order::Run { .. } => "run",
         Order::Stop { .. } => "stop",
+        Order::Retry { .. } => "retry",
         Order::Forget { .. } => "forget",
         Order::Fetch { .. } => "fetch",
     }

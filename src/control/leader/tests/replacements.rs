@@ -156,3 +156,19 @@ fn replacement_starts_without_a_dependency_that_fails_or_never_becomes_healthy()
         assert!(is_ordered(&world, "api"), "{phase}");
     }
 }
+
+#[test]
+fn healthy_dependency_ends_a_restart_delay_once() {
+    let mut world = application();
+    report(&mut world, "db", Phase::Running, 0);
+    let mut session = Session::open(NodeId(2), Term(1), &Inventory::default());
+    let mut retries = |world: &World| {
+        let orders = session.next(&world.cluster, &PrefetchPlan::new()).orders;
+        orders.iter().filter(|order| matches!(order, Order::Retry { .. })).count()
+    };
+    assert_eq!(retries(&world), 0);
+    report(&mut world, "worker", Phase::Waiting, 3);
+    assert_eq!(retries(&world), 0);
+    report(&mut world, "db", Phase::Healthy, 0);
+    assert_eq!([retries(&world), retries(&world)], [1, 0]);
+}
