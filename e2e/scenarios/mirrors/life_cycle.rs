@@ -134,8 +134,16 @@ fn undoes_the_restore(shop: &mut Shop, roles: Roles) -> Result<(), Failed> {
     let primary = &shop.guests[roles.primary];
     let copies = primary.mill.json(&["volume", "replaced", VOLUME])?;
     let copy = copies.list("")?.iter().find(|copy| copy["node"] == primary.name()).or_fail(&copies)?;
-    primary.mill.ok(&["volume", "revert", VOLUME, "--to", &copy["id"].to_string(), "--yes"])?;
-    shop.is_protected("the revert has waited for the mirror")?;
+    let id = copy["id"].to_string();
+    // DRBD's bitmap can't name an image's last blocks, and nothing else makes sure that they have data.
+    let image = format!("{DATA}.replaced-{id}/data.img");
+    primary.shell(&format!(
+        "printf end | dd of={image} bs=1 seek=$(($(stat -c %s {image}) - 3)) conv=notrunc"
+    ))?;
+    primary.mill.ok(&["volume", "revert", VOLUME, "--to", &id, "--yes"])?;
+    let volume = shop.is_protected("the revert has waited for the mirror")?;
+    let secondary = &shop.guests[shop.index_of(&volume["mirror"]["node"])?];
+    secondary.shell(&format!("tail -c 3 {DATA}.img | grep -x end"))?;
     primary.shell(&format!("grep -x later {DATA}/note"))?;
 
     shop.ledger = Ledger::start(Database::Program, shop.guests.iter().map(Guest::address));

@@ -33,6 +33,7 @@ const FIELDS_AT: usize = 56;
 
 const JUST_CREATED: u64 = 4;
 const WAS_PRIMARY: u32 = 1 << 1;
+const ALL_BLOCKS_DIFFER: u32 = 1 << 3;
 const ACTIVITY_LOG_IS_CLEAN: u32 = 1 << 7;
 const MAGIC: u32 = 0x8374_026b;
 
@@ -42,6 +43,10 @@ const UP_TO_DATE: u32 = 1 | 1 << 4 | 1 << 5;
 
 /// `DRBD_MAX_BIO_SIZE`. Without it, a device splits all I/O into blocks until its first connection.
 const PEER_REQUEST_BYTES_MAX: u32 = 1 << 20;
+
+/// The kernel clears the last word of a bitmap that it reads, if that word is full (`bm_count_bits` in drbd_bitmap.c). So the
+/// metadata can't name any of an image's last 64 blocks.
+const UNMARKABLE_TAIL_BYTES: u64 = 64 * BLOCK_BYTES as u64;
 
 /// Offsets in sectors.
 const ACTIVITY_LOG_AT: u32 = 8;
@@ -72,7 +77,10 @@ pub(in crate::volumes) fn create(path: &Path, image: &File, content: Content) ->
         Content::Unknown => (0, JUST_CREATED),
     };
     let is_new = matches!(content, Content::New(_));
-    let flags = if is_new { ACTIVITY_LOG_IS_CLEAN | UP_TO_DATE } else { ACTIVITY_LOG_IS_CLEAN };
+    let mut flags = if is_new { ACTIVITY_LOG_IS_CLEAN | UP_TO_DATE } else { ACTIVITY_LOG_IS_CLEAN };
+    if is_new && has_data_in_tail(image, known_sectors * SECTOR_BYTES)? {
+        flags |= ALL_BLOCKS_DIFFER;
+    }
     let mut head = [known_sectors.to_be_bytes(), identifier.to_be_bytes()].concat();
     head.resize(FIELDS_AT, 0);
     let log_extents = 0;
@@ -145,6 +153,17 @@ fn fill(file: &mut File, length: u64) -> io::Result<()> {
     file.sync_all()
 }
 
+fn has_data_in_tail(image: &File, end: u64) -> io::Result<bool> {
+    let start = end.saturating_sub(UNMARKABLE_TAIL_BYTES);
+    let length = usize::try_from(end - start).map_err(io::Error::other)?;
+    // The image is open for direct I/O, which needs an aligned buffer.
+    let mut buffer = vec![0_u8; length + BLOCK_BYTES as usize];
+    let offset = buffer.as_ptr().align_offset(BLOCK_BYTES as usize);
+    let tail = buffer.get_mut(offset..offset + length).ok_or(io::ErrorKind::InvalidInput)?;
+    image.read_exact_at(tail, start)?;
+    Ok(tail.iter().any(|byte| *byte != 0))
+}
+
 /// Returns a bitmap of the blocks that may differ from zeros, the lowest bit first. Space that is only reserved counts as a hole, and
 /// a file system that can't tell calls everything data (lseek(2)).
 fn allocated_blocks(image: &File) -> io::Result<Vec<u8>> {
@@ -183,5 +202,20 @@ mod tests {
         let bitmap = allocated_blocks(&image).unwrap();
         assert_eq!([bitmap[0] & 1, bitmap[1] & 2, bitmap[2047] & 128], [1, 2, 128]);
         assert_eq!(bitmap[1024], 0, "a hole isn't copied");
+    }
+
+    #[test]
+    fn data_in_the_last_64_blocks_marks_all_blocks() {
+        let directory = tempfile::tempdir().unwrap();
+        for (before_end, marks_all) in [(1, true), (64 * 4096, true), (64 * 4096 + 1, false)] {
+            let image = tempfile::tempfile().unwrap();
+            image.set_len(64 << 20).unwrap();
+            image.write_all_at(&[1], (64 << 20) - before_end).unwrap();
+
+            let metadata = create(&directory.path().join("drbd"), &image, Content::New(MirrorId(1))).unwrap();
+            let mut flags = [0; 4];
+            metadata.read_exact_at(&mut flags, FIELDS_AT as u64).unwrap();
+            assert_eq!(u32::from_be_bytes(flags) & ALL_BLOCKS_DIFFER != 0, marks_all, "{before_end}");
+        }
     }
 }
