@@ -92,7 +92,8 @@ pub fn failover_hint(cluster: &Cluster, id: &VolumeId) -> Option<String> {
     if mirror.is_in_sync() {
         return Some(format!("its mirror on {} takes over automatically", name(mirror.pair.secondary?)?));
     }
-    let OldCopy { node, complete_at } = mirror.old_copy()?;
+    let OldCopy { node, complete_at } =
+        mirror.old_copy().filter(|_| cluster.unmirrored_neighbour(mirror).is_none())?;
     Some(format!(
         "`mill volume failover {id}` starts it on the copy on {}, from {complete_at} or earlier",
         name(node)?

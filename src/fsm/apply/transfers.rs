@@ -227,6 +227,10 @@ impl Cluster {
         size: Option<Bytes>,
     ) -> Result<(), Rejected> {
         let was_mirrored = self.mirror_of(&id).is_some_and(|mirror| mirror.plan.volumes.contains(&id.name));
+        // The mirror may have ended with a node that was removed.
+        let is_restore = matches!(transfer.kind, TransferKind::Restore { .. } | TransferKind::Import);
+        let needs_mirror =
+            was_mirrored || is_restore && self.volumes_to_mirror(&id.project).contains(&id.name);
         // The time is a copy's id, so it must differ from that of the primary's.
         let replaced_at = Timestamp(self.time.max(transfer.stamp()).0.saturating_sub(1));
         let kept = LeftoverKind::Mirror { replaced_at };
@@ -235,7 +239,7 @@ impl Cluster {
             copied_at: Some(transfer.stamp()),
             presence: self.recordable(Presence::Present),
             owner: self.reclaim_place(&id, transfer)?,
-            awaits_mirror: was_mirrored && size.is_some() && self.can_await_mirror(transfer.to),
+            awaits_mirror: needs_mirror && size.is_some() && self.can_await_mirror(transfer.to),
             ..self.created(transfer.to, size)?
         };
         if let Some(old) = self.volumes.get(&id).cloned() {

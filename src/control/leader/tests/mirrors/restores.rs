@@ -51,3 +51,14 @@ fn start_or_a_dead_secondary_ends_the_wait_of_restored_data() {
     rest(&mut world);
     assert_eq!(awaited(&world), [false; 2]);
 }
+
+#[test]
+fn data_that_is_restored_after_the_loss_of_its_node_waits_for_a_mirror() {
+    let mut world = restored();
+    world.apply(Command::RemoveNode(NodeId(1))).unwrap();
+    assert!(world.cluster.mirrors.is_empty());
+    let restore = begin(&mut world, 3, TransferKind::Restore { backup: "ab".to_owned() }).unwrap();
+    world.apply(DataCommand::AdvanceTransfer(restore, TransferStep::Copied(Bytes(1))).into()).unwrap();
+    rest(&mut world);
+    assert_eq!((world.cluster.volumes[&ids()[0]].node, awaited(&world)), (NodeId(3), [true; 2]));
+}
