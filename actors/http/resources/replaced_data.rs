@@ -15,7 +15,7 @@ use mill_drivers::volumes::{ReplacedCopy, VolumeError};
 use mill_fsm::transfer::{TransferKind, TransferStep};
 use mill_fsm::{Cluster, Command, DataCommand, Rejected};
 use mill_model::limits::VOLUME_REASON_CHARS_MAX;
-use mill_model::text::cut;
+use mill_model::text::{cut, space};
 use mill_model::{Bytes, NodeId, ProjectName, VolumeId};
 use mill_volume::new_copy;
 use tokio::time::timeout;
@@ -178,7 +178,7 @@ fn has_secrets_to_restore(Call { server, caller, .. }: &Call, project: &ProjectN
 
 /// Returns one of this node's copies, if its volume can be reverted to it.
 async fn copy_here(call: &Call, id: &VolumeId, to: u64) -> Answer<ReplacedCopy> {
-    require_volume_here(&call.server, id, own_node(&call.server)?)?;
+    require_volume_here(&call.server, id, own_node(&call.server)?).await?;
     copies(call, id).await?.into_iter().find(|copy| copy.replaced_at.0 == to).ok_or_else(|| unknown(id, to))
 }
 
@@ -190,7 +190,7 @@ fn unknown(id: &VolumeId, to: u64) -> ApiError {
 /// Adds the copies of the volumes that were restored together with this one. Deleted volumes return together only on request:
 /// a script that reverts each of them would undo the first revert with the second.
 async fn with_companions(call: &Call, cluster: &Cluster, source: ReplacedCopy) -> Answer<Vec<ReplacedCopy>> {
-    if source.reclaimable.is_some() {
+    if source.reclaimable.is_some() && !source.is_standby {
         return Ok(vec![source]);
     }
     let id = &source.volume;
@@ -203,14 +203,21 @@ async fn with_companions(call: &Call, cluster: &Cluster, source: ReplacedCopy) -
 }
 
 /// Fails if the volume is on another node than its former data.
-fn require_volume_here(server: &Server, id: &VolumeId, here: NodeId) -> Answer<()> {
+async fn require_volume_here(server: &Server, id: &VolumeId, here: NodeId) -> Answer<()> {
     let cluster = server.cluster();
     let elsewhere =
         cluster.volumes.get(id).filter(|it| it.node != here && cluster.nodes.contains_key(&it.node));
     let Some(volume) = elsewhere else { return Ok(()) };
     let name = server.node_name();
+    let free = server.backend.drivers().volumes.room().await;
+    let lacking = volume.size.zip(free).map_or(0, |(size, free)| size.0.saturating_sub(free.0));
     let remedy = if volume.is_missing() {
         format!("stop its services, run `mill volume reset {id}`")
+    } else if lacking > 0 {
+        let lacking = space(lacking);
+        format!(
+            "first free {lacking} on {name}, or a move may erase that data. Then run `mill volume move {id} {name}`"
+        )
     } else {
         format!("run `mill volume move {id} {name}`")
     };

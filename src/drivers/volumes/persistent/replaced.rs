@@ -214,11 +214,11 @@ impl LocalVolumes {
         volume.off_thread(move |point| replaced::keep_standby(point, stamp, at)).await
     }
 
-    /// Lists the copies in the order of their removal: the oldest first, but tiny ones last.
+    /// Lists the copies in the order of their removal: second copies before the only ones, then the oldest first, but tiny ones last.
     async fn reclaimable(&self, disk: &host::Disk) -> Vec<ReplacedCopy> {
         let mut copies = self.replaced().await.unwrap_or_default();
         copies.retain(|copy| copy.reclaimable.is_some());
-        copies.sort_by_key(|copy| is_negligible(bytes(copy), disk));
+        copies.sort_by_key(|copy| (is_negligible(bytes(copy), disk), !copy.is_standby));
         copies
     }
 

@@ -69,6 +69,18 @@ async fn new_volume_takes_the_space_of_the_oldest_deleted_data_if_that_is_enough
 }
 
 #[tokio::test]
+async fn second_copy_gives_way_before_older_deleted_data() {
+    let disk = Disk::new();
+    disk.delete_with_rows(0, 80 << 20).await;
+    disk.mount(80).await;
+    disk.volumes.keep_reclaimable(&disk.id, STAMP, Timestamp(25), FormerRole::Mirror).await.unwrap();
+    let before = disk.copies().await;
+
+    disk.mount(120).await;
+    assert_eq!(disk.copies().await, before[..1]);
+}
+
+#[tokio::test]
 async fn nearly_full_disk_reclaims_only_deleted_data_that_is_large_enough_to_help() {
     let disk = Disk::new();
     disk.delete_with_rows(0, 1).await;
