@@ -63,6 +63,7 @@ pub fn is_unchanged(
     tasks_stay
         && !(*kind == DeployKind::Undeploy && is_listed)
         && !cluster.deploys.values().any(open)
+        && cluster.mirror_waits_ended_by(target, kind).is_empty()
         && steps.iter().all(|step| step.change == FsmChange::Nothing)
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use mill_model::limits::MIRROR_PORTS;
 use mill_model::mirror::{MirrorEpoch, MirrorId, MirrorKey};
 use mill_model::names::VolumeName;
-use mill_model::{Bytes, NodeId, ProjectName, RunAction, VolumeId};
+use mill_model::{Bytes, NodeId, ProjectName, ProjectSpec, RunAction, VolumeId};
 
 use crate::cluster::Cluster;
 use crate::command::{ApplyResult, CommandOutput};
@@ -64,18 +64,25 @@ impl Cluster {
         Ok(CommandOutput::Plain)
     }
 
-    /// Ends the wait for the mirror of transferred data, if a person starts a service that uses it. A large copy may take too long.
-    pub(super) fn start_without_mirrors(&mut self, deploy: &Deploy) {
-        let DeployKind::RunState { action: RunAction::Start, services } = &deploy.kind else { return };
+    /// Lists the transferred data that waits for its mirror, and whose services a deploy starts. A person may do that, because a
+    /// large copy may take too long.
+    pub fn mirror_waits_ended_by(&self, target: &ProjectSpec, kind: &DeployKind) -> Vec<VolumeId> {
+        let DeployKind::RunState { action: RunAction::Start, services } = kind else { return vec![] };
         let is_started = |id: &VolumeId, volume: &Volume| {
-            let specs = services.iter().filter_map(|name| deploy.target.service(name));
+            let specs = services.iter().filter_map(|name| target.service(name));
             specs.flat_map(|spec| spec.container.persistent_volumes()).any(|mount| mount.name == id.name)
                 || volume.owner.as_ref().is_some_and(|owner| services.contains(&owner.service))
         };
-        for (id, volume) in &self.volumes.clone() {
-            let is_waiting = id.project == deploy.project && volume.awaits_mirror && !volume.is_blank();
-            if is_waiting && is_started(id, volume) {
-                self.volumes.insert(id.clone(), Volume { awaits_mirror: false, ..volume.clone() });
+        let own = self.volumes.iter().filter(|(id, _)| id.project == target.name);
+        let waiting =
+            own.filter(|(id, volume)| volume.awaits_mirror && !volume.is_blank() && is_started(id, volume));
+        waiting.map(|(id, _)| id.clone()).collect()
+    }
+
+    pub(super) fn start_without_mirrors(&mut self, deploy: &Deploy) {
+        for id in self.mirror_waits_ended_by(&deploy.target, &deploy.kind) {
+            if let Some(volume) = self.volumes.get_mut(&id) {
+                volume.awaits_mirror = false;
             }
         }
     }

@@ -184,7 +184,12 @@ impl<'a> Planner<'a> {
     }
 
     fn is_worth_waiting_for(&mut self, mirror: &Mirror, volume: &Volume) -> bool {
-        let deadline = mirror.unprotected_since.after(FIRST_COPY_WITHIN);
+        // A primary that has just returned gets that time again.
+        let connected_for = self.facts.session_ages.get(&self.primary);
+        let after_return =
+            connected_for.map(|age| self.facts.now.after(FIRST_COPY_WITHIN.saturating_sub(*age)));
+        let deadline =
+            mirror.unprotected_since.after(FIRST_COPY_WITHIN).max(after_return.unwrap_or_default());
         if self.facts.now < deadline {
             self.decision.wake_at(deadline);
         }

@@ -40,6 +40,19 @@ fn restored_data_waits_for_its_mirror_as_long_as_the_copy_runs() {
 }
 
 #[test]
+fn primary_that_returns_during_the_wait_gets_the_time_to_connect_again() {
+    let mut world = restored();
+    world.pass(Duration::from_secs(3600));
+    world.session_ages.insert(NodeId(1), Duration::ZERO);
+    step(&mut world, 1, MirrorStep::ContinueAlone);
+    for (connected_for, is_awaited) in [(5, true), (60, false)] {
+        world.session_ages.insert(NodeId(1), Duration::from_secs(connected_for));
+        rest(&mut world);
+        assert_eq!(awaited(&world), [is_awaited; 2]);
+    }
+}
+
+#[test]
 fn start_or_a_dead_secondary_ends_the_wait_of_restored_data() {
     let mut world = restored();
     let start = DeployKind::RunState { action: RunAction::Start, services: ["a".parse().unwrap()].into() };
