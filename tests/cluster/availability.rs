@@ -151,6 +151,11 @@ volumes: {data: {x-mill: {backup: {schedule: '0 3 * * *'}}}}",
         root.expect(&format!("volume move notes/data node-{}", home + 1), Exit::Ok).await;
         root.expect("volume revert notes/data --yes", Exit::Ok).await;
         assert_eq!(fs::read_to_string(row(&nodes[home])).unwrap(), "kept");
+
+        nodes[(home + 1) % 3].lose_power().await;
+        pass(secs(30)).await;
+        let deleted = root.expect("volume replaced notes/data --delete --yes", Exit::Ok).await;
+        assert!(deleted.contains("may still have a copy"), "{deleted}");
     });
 }
 

@@ -2,6 +2,7 @@
 
 use clap::Args;
 use mill_api::Api;
+use mill_api::nodes::NodeState;
 use mill_api::transfers::{ALL_REPLACED, DELETE_REPLACED, REPLACED, REVERT, ReplacedData, RevertRequest};
 use mill_model::text::space;
 
@@ -73,7 +74,17 @@ pub(super) async fn run(
     crate::ui::target_line::announce(ui, Some(&id.project))?;
     ui.confirm(&format!("Delete all replaced data of the volume {id}?"), args.yes)?;
     let deleted = api.call(DELETE_REPLACED, id, &()).await?;
-    ui.answer(&deleted, |_, _| format!("{id} has no replaced data any more\n"))
+    // Only a node knows its copies.
+    let mut absent = api.nodes().await.unwrap_or_default();
+    absent.retain(|node| matches!(node.state, NodeState::Suspect | NodeState::Down));
+    for node in &absent {
+        ui.say(&format!(
+            "warning: {} is down, and may still have a copy; repeat this command when it is back",
+            node.name
+        ))?;
+    }
+    let scope = if absent.is_empty() { "any more" } else { "on the other nodes" };
+    ui.answer(&deleted, |_, _| format!("{id} has no replaced data {scope}\n"))
 }
 
 pub(super) async fn revert(
