@@ -115,13 +115,18 @@ impl World {
     /// Notes what holds at rest.
     pub(super) fn renew_protection(&mut self, cluster: &Cluster) -> SimResult {
         let losses = self.losses(cluster);
+        // A stopped service has no verdict, and no room on its primary. After a failure, other replicas may have taken that.
+        let earlier = &self.operator()?.protection;
+        let had_fault = earlier.exceptions.contains(&Exception::Fault);
+        let may_be_stopped = if had_fault { BTreeSet::new() } else { earlier.services.clone() };
         let mut protection = Protection::default();
         for (name, project) in &cluster.projects {
             let required = project.services.values().filter(|it| it.spec.requires_high_availability());
             for service in required {
                 let workload = Workload { project: name.clone(), name: service.spec.name.clone() };
                 let mut ids = cluster.volumes_of(name, &service.spec.container).map(|(id, _)| id).peekable();
-                if ids.peek().is_some() && losses.iter().all(|loss| loss.workload != workload) {
+                let is_known = service.target().replicas > 0 || may_be_stopped.contains(&workload);
+                if is_known && ids.peek().is_some() && losses.iter().all(|loss| loss.workload != workload) {
                     protection.services.insert(workload);
                 }
                 protection.volumes.extend(ids.filter(|id| is_in_sync(cluster, id)));
