@@ -44,6 +44,7 @@ mod project_model;
 mod purge;
 mod random_faults;
 mod recovery;
+mod replacements;
 mod restarts;
 mod reverts;
 mod rollbacks;
