@@ -32,6 +32,8 @@ pub struct Session {
     without_ports: BTreeSet<AllocId>,
     /// Allocs that it never began, and whose end was said for it.
     never_begun: BTreeSet<AllocId>,
+    /// The revision of each lost alloc of which the node was told.
+    lost: BTreeMap<AllocId, u64>,
     /// Allocs that were in a restart delay while one of their dependencies wasn't healthy.
     without_dependencies: BTreeSet<AllocId>,
     /// True while a round isn't answered.
@@ -93,6 +95,7 @@ impl Session {
             fetches: inventory.fetches.clone(),
             without_ports: BTreeSet::new(),
             never_begun: BTreeSet::new(),
+            lost: BTreeMap::new(),
             without_dependencies: BTreeSet::new(),
             is_ordering: false,
             is_caught_up: false,
@@ -139,7 +142,8 @@ impl Session {
         let mut never_begun = vec![];
         let inventory = std::mem::take(&mut self.inventory);
         for alloc in cluster.allocs_on(self.node).filter(|alloc| alloc.is_live()) {
-            if inventory.get(&alloc.id).is_some_and(|said| is_behind(said, &alloc.status)) {
+            let is_newly_lost = self.is_newly_lost(alloc);
+            if is_newly_lost || inventory.get(&alloc.id).is_some_and(|said| is_behind(said, &alloc.status)) {
                 dispatch.orders.extend(self.remind(cluster, alloc));
             }
             match (self.held.get(&alloc.id).copied(), alloc.stop) {
@@ -179,6 +183,15 @@ impl Session {
         let order = self.remind(cluster, alloc)?;
         self.held.insert(alloc.id.clone(), KnownAlloc { ended: false, told: LastOrder::Run });
         Some(order)
+    }
+
+    /// Returns true once for an alloc that counts as lost although its node has it. A leader that was cut off commits its entry
+    /// about that only when the node is back, perhaps after the inventory.
+    fn is_newly_lost(&mut self, alloc: &Alloc) -> bool {
+        let revision = alloc.status.revision;
+        alloc.status.phase == Phase::Lost
+            && self.held.contains_key(&alloc.id)
+            && self.lost.insert(alloc.id.clone(), revision) != Some(revision)
     }
 
     /// Ends a restart delay once, when the dependencies have become healthy. Many programs exit without their database.

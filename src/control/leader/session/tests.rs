@@ -76,6 +76,17 @@ fn each_thing_is_said_once_and_again_in_the_next_session_only_if_it_got_lost() {
 }
 
 #[test]
+fn node_is_told_once_of_an_alloc_that_counts_as_lost_after_its_inventory() {
+    let (mut world, mut node) = (deployed(1), AgentCore::new(20_000));
+    let mut session = Session::open(NodeId(1), Term(1), &node.open(Term(1)).unwrap());
+    assert_eq!(talk(&mut world, &mut session, &mut node), ["run"]);
+
+    world.down.insert(NodeId(1));
+    world.decide();
+    assert_eq!(talk(&mut world, &mut session, &mut node), ["run"]);
+}
+
+#[test]
 fn one_round_is_under_way_at_a_time_and_the_first_ends_when_the_node_knows_that_it_has_all() {
     let (world, mut node) = (deployed(1), AgentCore::new(20_000));
     let mut session = Session::open(NodeId(1), Term(1), &node.open(Term(1)).unwrap());
