@@ -245,6 +245,9 @@ impl World {
 
     fn fill(&mut self, cluster: &Cluster, percent: u64) -> SimResult {
         let id = data()?;
+        if cluster.volume_users(&id).next().is_none() {
+            return Ok(());
+        }
         let stamp = cluster.volumes.get(&id).and_then(|volume| volume.stamp());
         let Some(usage) = self.volumes.usage.get_mut(&(id, stamp)) else {
             return broken(format!("{DATA} was never measured"));
