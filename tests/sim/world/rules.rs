@@ -279,7 +279,11 @@ fn kept_up(loss: &Loss<'_>) -> Option<String> {
     let project = loss.cluster.projects.get(&loss.workload.project)?;
     let service = project.services.get(&loss.workload.name)?;
     let (before, after) = loss.healthy(|_| true);
+    // A move doesn't wait for other replicas that a deploy has left starting.
+    let has_successor = |old: &Alloc| loss.healthy(|new| new.index == old.index).1 > 0;
+    let (without_successor, kept) = loss.healthy(|alloc| !has_successor(alloc));
     let short = service.spec.update.order == UpdateOrder::StartFirst
+        && kept < without_successor
         && after < before.min(count(service.target().replicas));
     short.then(|| format!("of {before} healthy replicas {after} are left though no deploy works on it"))
 }
