@@ -393,9 +393,9 @@ fn leftover_of(machine: &Machine, cluster: &Cluster) -> Option<String> {
     let standby = |id| cluster.standby(id).filter(|it| it.node == machine.id).map(|it| it.stamp);
     let stamps = |id| [cluster.volumes.get(id).and_then(Volume::stamp), standby(id)];
     // The cluster forgets the copies of a node that it removes.
-    let (id, _) = machine
+    let (id, files) = machine
         .volumes
         .iter()
         .find(|(id, files)| files.has_other_copies(&stamps(*id)) && !machine.has_rejoined)?;
-    Some(format!("a copy of {id} is left on {}", machine.id))
+    Some(format!("a copy of {id} is left on {}: {files:?}", machine.id))
 }
