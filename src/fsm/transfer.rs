@@ -118,7 +118,7 @@ pub enum LeftoverKind {
     Mirror {
         replaced_at: Timestamp,
     },
-    /// The data of a disposable volume that was given up. Its node may only have been cut off, so it is kept like deleted data.
+    /// The old data of a disposable volume. Its node may only have been cut off, so it is kept like deleted data.
     Disposable {
         discarded_at: Timestamp,
     },

@@ -44,7 +44,7 @@ pub fn choose_secondary(
         .or_else(|_| choose_unless(cluster, down, group, &|node| pass_over(!is_candidate(node))))
 }
 
-/// As [`choose_secondary`], but only among the nodes that have the disk space. A copy that works is given up for no other.
+/// As [`choose_secondary`], but only among the nodes that have the disk space. A working copy moves to no other node.
 pub fn choose_successor(
     cluster: &Cluster,
     down: &DownNodes,

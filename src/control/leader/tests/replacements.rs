@@ -91,7 +91,7 @@ fn completed_job_frees_a_disposable_volume_and_sets_the_new_one_up() {
     }
 }
 
-/// Deploys services on the first node, and lets that fail. `db` then starts, and doesn't become healthy by itself.
+/// Deploys services on the first node, and lets that fail. `db` then starts, and stays unhealthy.
 fn failed_together(services: Vec<ServiceSpec>, tasks: Vec<TaskSpec>) -> World {
     let mut world = World::new();
     world.begin(&project("shop", services, tasks), DeployKind::Deploy);

@@ -115,7 +115,7 @@ impl World {
     /// Notes what holds at rest.
     pub(super) fn renew_protection(&mut self, cluster: &Cluster) -> SimResult {
         let losses = self.losses(cluster);
-        // A stopped service has no verdict, and no room on its primary. After a failure, other replicas may have taken that.
+        // A stopped service has no verdict, and no capacity on its primary. After a failure, other replicas may have taken that.
         let earlier = &self.operator()?.protection;
         let had_fault = earlier.exceptions.contains(&Exception::Fault);
         let may_be_stopped = if had_fault { BTreeSet::new() } else { earlier.services.clone() };

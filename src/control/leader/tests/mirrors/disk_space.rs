@@ -1,4 +1,4 @@
-//! Tests that no mirror is given up for a node that lacks the disk space.
+//! Tests that no mirror moves to a node that lacks the disk space.
 
 use super::*;
 
