@@ -73,10 +73,10 @@ pub(super) async fn run(
     }
     crate::ui::target_line::announce(ui, Some(&id.project))?;
     ui.confirm(&format!("Delete all replaced data of the volume {id}?"), args.yes)?;
-    let deleted = api.call(DELETE_REPLACED, id, &()).await?;
     // Only a node knows its copies.
-    let mut absent = api.nodes().await.unwrap_or_default();
+    let mut absent = api.nodes().await?;
     absent.retain(|node| matches!(node.state, NodeState::Suspect | NodeState::Down));
+    let deleted = api.call(DELETE_REPLACED, id, &()).await?;
     for node in &absent {
         ui.say(&format!(
             "warning: {} is down, and may still have a copy; repeat this command when it is back",
