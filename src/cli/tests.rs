@@ -112,6 +112,7 @@ fn answer(method: &str, path: &str) -> Response {
             let step = Step::Finished { outcome, took_ms: 1 };
             stream(&[Progress { id: 1, at: fixtures::NOW, service: None, alloc: None, step }])
         }
+        ("DELETE", "/v1/projects/shop") => json(&fixtures::deploy(Action::Undeploy)),
         ("POST" | "DELETE", _) | ("GET", "/v1/deploys/14") => json(&deploy),
         _ => (StatusCode::NOT_FOUND, axum::Json(ApiError::new(Code::NotFound, "no such thing")))
             .into_response(),
@@ -176,6 +177,7 @@ async fn each_command_asks_what_it_should() {
     let services = "GET /v1/services";
     let projects = "GET /v1/projects";
     let progress = "GET /v1/deploys/14/progress";
+    let replicas = "GET /v1/allocs?all=false&project=shop";
     for (line, asked) in [
         ("status", vec!["GET /v1/status"]),
         ("services --project shop", vec![services]),
@@ -194,7 +196,7 @@ async fn each_command_asks_what_it_should() {
         ),
         (
             "scale web 3",
-            vec![services, r#"POST /v1/projects/shop/services/web/scale {"replicas":3}"#, progress],
+            vec![services, r#"POST /v1/projects/shop/services/web/scale {"replicas":3}"#, progress, replicas],
         ),
         ("scale web=3 -d", vec![services, r#"POST /v1/projects/shop/services/web/scale {"replicas":3}"#]),
         (
@@ -218,8 +220,11 @@ async fn each_command_asks_what_it_should() {
         ("token create --role admin", vec![r#"POST /v1/tokens {"role":"admin"}"#]),
         ("rebalance", vec!["POST /v1/rebalance {}", "GET /v1/rebalance"]),
         ("token revoke ci", vec!["DELETE /v1/tokens/ci {}"]),
-        ("deploy --attach 14", vec!["GET /v1/deploys/14", progress]),
-        ("deploy --cancel 14", vec!["GET /v1/deploys/14", "POST /v1/deploys/14/cancel {}", progress]),
+        ("deploy --attach 14", vec!["GET /v1/deploys/14", progress, replicas]),
+        (
+            "deploy --cancel 14",
+            vec!["GET /v1/deploys/14", "POST /v1/deploys/14/cancel {}", progress, replicas],
+        ),
         ("deploy --cancel --project shop -d", vec![projects, "POST /v1/deploys/14/cancel {}"]),
     ] {
         let (seen, printed, result) = cluster.run(line).await;

@@ -191,6 +191,23 @@ fn deploy_names_the_lost_replica_for_which_it_waits() {
 }
 
 #[test]
+fn restart_warns_of_the_lost_replica_that_it_passes_over() {
+    run_test(async || {
+        let mut nodes = compose_nodes(3).await;
+        let file = "services:
+  beat: {image: registry.test/beat:v1, deploy: {replicas: 3, update_config: {order: stop-first}}}";
+        let root = Client::on_node(&nodes[0]);
+        root.write("compose.yaml", file);
+        assert!(!root.expect("up", Exit::Ok).await.contains("replicas healthy"));
+        nodes[2].lose_power().await;
+        pass(secs(30)).await;
+
+        let output = root.expect("restart beat", Exit::Ok).await;
+        assert!(output.contains("beat has 2 of 3 replicas healthy, because node-3 is down"), "{output}");
+    });
+}
+
+#[test]
 fn one_command_fails_a_project_over() {
     run_test(async || {
         let mut nodes = compose_nodes(3).await;

@@ -114,6 +114,11 @@ pub(crate) async fn follow(
     if !ui.json {
         writeln!(ui.data, "{text}")?;
     }
+    match outcome::lost_replicas(api, deploy).await {
+        Ok(warnings) => warnings.iter().try_for_each(|warning| ui.say(&format!("warning: {warning}")))?,
+        // The deploy has succeeded, so the exit code stays.
+        Err(error) => ui.say(&format!("warning: the replicas can't be checked: {error}"))?,
+    }
     Ok(())
 }
 

@@ -3,16 +3,17 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use mill_api::Api;
+use mill_api::allocs::AllocQuery;
 use mill_api::deploys::{Action, Deploy};
 use mill_api::progress::{FailedService, Outcome};
 use mill_api::services::Service;
+use mill_api::{Api, ClientError};
 
 use super::board::Board;
 use crate::error::{Because, CliError};
 use crate::exit::Exit;
 use crate::ui::duration;
-use mill_model::RunAction;
+use mill_model::{Phase, RunAction};
 
 /// The last line of a deploy that did what it was asked to, or why it didn't.
 pub(crate) fn outcome(deploy: &Deploy, board: &Board) -> Result<String, CliError> {
@@ -74,6 +75,33 @@ pub(super) async fn with_previous_version(
         format!("{} runs its previous version, with {healthy} of {wanted} replicas healthy", workload.name)
     };
     services.iter().map(describe).fold(error, CliError::because)
+}
+
+/// Describes the replicas that a successful deploy has left on nodes that are down. A stop-first update finishes without them.
+pub(super) async fn lost_replicas(api: &Api, deploy: &Deploy) -> Result<Vec<String>, ClientError> {
+    if matches!(deploy.action, Action::Undeploy) {
+        return Ok(vec![]);
+    }
+    let query = AllocQuery { project: Some(deploy.project.clone()), service: None, all: false };
+    let mut lost = api.allocs(&query).await?;
+    lost.retain(|alloc| alloc.phase == Phase::Lost);
+    if lost.is_empty() {
+        return Ok(vec![]);
+    }
+
+    let mut warnings = vec![];
+    for service in api.services().await?.iter().filter(|service| service.deploy == deploy.id) {
+        let Service { workload, healthy, wanted, .. } = service;
+        if healthy < wanted
+            && let Some(alloc) = lost.iter().find(|alloc| alloc.workload == *workload)
+        {
+            warnings.push(format!(
+                "{workload} has {healthy} of {wanted} replicas healthy, because {} is down; see `mill why {workload}`",
+                alloc.node
+            ));
+        }
+    }
+    Ok(warnings)
 }
 
 fn done(deploy: &Deploy, board: &Board, took: Duration) -> String {

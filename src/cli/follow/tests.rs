@@ -130,7 +130,9 @@ impl Server {
                 if headers.contains_key(sse::LAST_EVENT_ID) { later.concat() } else { first.concat() };
             async move { Body::from(bytes) }
         };
-        let router = axum::Router::new().route("/v1/deploys/14/progress", get(progress));
+        let router = axum::Router::new()
+            .route("/v1/deploys/14/progress", get(progress))
+            .route("/v1/allocs", get(async || "[]"));
         tokio::spawn(async move { axum::serve(listener, router).await });
         Self { directory }
     }
