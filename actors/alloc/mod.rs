@@ -64,7 +64,7 @@ pub enum Msg {
     Withdraw(Reply<u64>),
     /// See [`Input::Halt`]. The same reply comes when the container is gone.
     Halt(Option<Reply<u64>>),
-    /// See [`Input::Retry`].
+    /// Ends the restart delay, because its dependencies have become healthy.
     Retry,
     /// Replaces the time from the stop signal to SIGKILL.
     SetGrace(Duration),

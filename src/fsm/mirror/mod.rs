@@ -135,7 +135,7 @@ pub enum MirrorCommand {
     },
     /// Lets the containers of a volume with new data start.
     EndWait(VolumeId),
-    /// Sets [`crate::Node::volume_room`].
+    /// Records the disk space that a node has for further mirrors.
     ReportRoom(NodeId, Option<Bytes>),
 }
 

@@ -260,7 +260,7 @@ impl MirrorDevice {
         self.unmount()
     }
 
-    /// As [`CopyState::waiting_io`].
+    /// Returns a number that changes when a waiting request ends. `None` if no request waits.
     pub(in crate::volumes) fn waiting_io(&self) -> Option<u64> {
         self.flush_bypass().waiting_io()
     }
