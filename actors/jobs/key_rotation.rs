@@ -77,11 +77,9 @@ fn reseal(seal: &dyn Seal, cluster: &Cluster) -> Result<ResealedValues, RenewalE
         }
     };
     let (mut secrets, mut logins) = (vec![], vec![]);
-    for (id, secret) in cluster.stored_secrets() {
-        for (number, version) in secret.versions.iter().filter(|(_, version)| version.has_old_key) {
-            let Some(sealed) = again(&id.to_string(), &version.sealed)? else { break };
-            secrets.push((id.clone(), *number, sealed));
-        }
+    for (id, number, version) in cluster.stored_versions().filter(|(.., version)| version.has_old_key) {
+        let Some(sealed) = again(&id.to_string(), &version.sealed)? else { break };
+        secrets.push((id.clone(), number, sealed));
     }
     for (host, login) in cluster.registries.iter().filter(|(_, login)| login.has_old_key) {
         let Some(sealed) = again(&logins::label(host), &login.sealed)? else { break };

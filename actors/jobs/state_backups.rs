@@ -3,16 +3,16 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use mill_control::backups::{History, state_due};
+use mill_control::backups::{History, prune_grace, state_due};
 use mill_drivers::store::{SaveSource, StoreAnswer, StoreError, summarize};
 use mill_drivers::{error_chain, off_thread};
 use mill_fsm::backup::{BackupFailure, SavedBackup, StateSaved};
 use mill_fsm::level::BACKUP_SETS;
 use mill_fsm::{Cluster, DataCommand};
 use mill_model::backup::{Snapshot, Subject};
-use mill_model::limits::VOLUME_REASON_CHARS_MAX;
+use mill_model::limits::{SECRETS_MAX, VOLUME_REASON_CHARS_MAX};
 use mill_model::text::{cut, short_id};
-use mill_model::{ImageId, SecretBox, Timestamp};
+use mill_model::{ImageId, Pin, SecretBox, Timestamp};
 use tracing::warn;
 
 use crate::backups::images;
@@ -21,6 +21,12 @@ use crate::kit::{Job, JobError, JobResult};
 use crate::member::{JobContext, MemberContext};
 
 pub(super) struct StateBackups(pub(super) JobContext);
+
+struct SavedState {
+    snapshot: Snapshot,
+    findings: StateSaved,
+    unneeded_secrets: Vec<Pin>,
+}
 
 impl Job for StateBackups {
     type Work = ();
@@ -45,12 +51,22 @@ impl Job for StateBackups {
         record_duration(result.is_ok(), node.now().since(begun_at));
         let report = |result| DataCommand::ReportBackup { volume: None, result }.into();
         match result {
-            Ok((Snapshot { id, bytes, .. }, saved)) => {
+            Ok(SavedState { snapshot: Snapshot { id, bytes, .. }, findings, unneeded_secrets }) => {
+                if !unneeded_secrets.is_empty() {
+                    log.propose(DataCommand::EraseSecrets(unneeded_secrets).into()).await?;
+                }
                 if cluster.level >= BACKUP_SETS {
-                    log.propose(DataCommand::StateSaved(saved).into()).await?;
+                    log.propose(DataCommand::StateSaved(findings).into()).await?;
                 }
                 let summary = format!("saved the state as {}", short_id(&id));
-                log.propose(report(Ok(SavedBackup { id, begun_at, bytes, pause: None }))).await?;
+                log.propose(report(Ok(SavedBackup {
+                    id,
+                    begun_at,
+                    bytes,
+                    pause: None,
+                    interval_days: None,
+                })))
+                .await?;
                 Ok(summary)
             }
             Err(error) => {
@@ -78,11 +94,7 @@ pub(super) async fn while_responsible<T>(
 }
 
 /// Saves the images first, so that a saved state never names one that is still on its way.
-async fn save(
-    node: &MemberContext,
-    cluster: &Arc<Cluster>,
-    at: Timestamp,
-) -> Result<(Snapshot, StateSaved), StoreError> {
+async fn save(node: &MemberContext, cluster: &Arc<Cluster>, at: Timestamp) -> Result<SavedState, StoreError> {
     let (store, listed) = OpenStore::for_writing(node).await?;
     let status = cluster.backup_store.as_ref().map(|store| store.status.clone()).unwrap_or_default();
     let history = History::new(cluster, &listed.snapshots);
@@ -103,7 +115,13 @@ async fn save(
     let mut all = listed.snapshots.clone();
     all.push(snapshot.clone());
     store.forget(History::new(cluster, &all).expired_states()).await;
-    Ok((snapshot, StateSaved { changes: status.changes, damage, image_failure }))
+
+    // A damaged file may be a backup that needs a secret.
+    let grace = prune_grace(cluster, &node.published.down_nodes(&node.timings), at, &node.timings);
+    let mut unneeded_secrets = if damage.is_none() { history.unneeded_secrets(at, grace) } else { vec![] };
+    unneeded_secrets.truncate(SECRETS_MAX);
+    let findings = StateSaved { changes: status.changes, damage, image_failure };
+    Ok(SavedState { snapshot, findings, unneeded_secrets })
 }
 
 /// Returns the reason for the first image that the store lacks afterwards.

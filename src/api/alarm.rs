@@ -91,6 +91,10 @@ pub enum Alarm {
     Backup,
     /// A backup to the store has failed or is late.
     StoreBackup,
+    /// A volume's backup is under a tenth of the one before.
+    BackupShrunk,
+    /// A volume in use has lost its schedule, or gets fewer backups than before.
+    BackupsStopped,
     /// The backup store lacks files, or can't be pruned.
     Store,
     /// A node doesn't find the repository in the store's directory.
@@ -169,7 +173,7 @@ pub enum Alarm {
     ImageCheck,
 }
 
-mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, StoreBackup, Store, StoreDirectory, Verification, Apart, Runtime, VolumeFull, VolumeCritical, VolumeMissing, VolumeDamaged, VolumeSetAside, VolumeWaits, VolumeStuck, Standby, VolumeUnconfirmed, VolumeDiverged, FileServer, Sealed, DiskFilling, DiskFull, PasswordExpires, ClockSet, Notification, Shipping, PublicDatabase, ContainerPaths, NetworkOverlap, TokenExpires, CaExpires, AppArmor, JobStuck, DockerTwin, Mirror, Availability, Domain, Restored, AdoptionUnfinished, ImageUpdate, ImageCheck);
+mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, StoreBackup, BackupShrunk, BackupsStopped, Store, StoreDirectory, Verification, Apart, Runtime, VolumeFull, VolumeCritical, VolumeMissing, VolumeDamaged, VolumeSetAside, VolumeWaits, VolumeStuck, Standby, VolumeUnconfirmed, VolumeDiverged, FileServer, Sealed, DiskFilling, DiskFull, PasswordExpires, ClockSet, Notification, Shipping, PublicDatabase, ContainerPaths, NetworkOverlap, TokenExpires, CaExpires, AppArmor, JobStuck, DockerTwin, Mirror, Availability, Domain, Restored, AdoptionUnfinished, ImageUpdate, ImageCheck);
 
 impl Alarm {
     pub const fn as_str(self) -> &'static str {
@@ -182,6 +186,8 @@ impl Alarm {
             Self::Certificate => "a website's certificate is missing or isn't renewed",
             Self::Backup => "this node's last backup failed",
             Self::StoreBackup => "a backup is missing",
+            Self::BackupShrunk => "a backup is much smaller than the one before",
+            Self::BackupsStopped => "a volume's backups have stopped",
             Self::Store => "the backup store has a problem",
             Self::StoreDirectory => "a node can't use the backup directory",
             Self::Verification => "a backup has failed its verification",
@@ -234,6 +240,8 @@ impl Alarm {
             Self::Certificate => "certificate",
             Self::Backup => "node_backup",
             Self::StoreBackup => "backup",
+            Self::BackupShrunk => "backup_shrunk",
+            Self::BackupsStopped => "backups_stopped",
             Self::Store => "backup_store",
             Self::StoreDirectory => "backup_directory",
             Self::Verification => "backup_verification",
@@ -283,6 +291,7 @@ impl Alarm {
                 | Self::Ingress
                 | Self::Apart
                 | Self::Runtime
+                | Self::BackupShrunk
                 | Self::VolumeCritical
                 | Self::VolumeMissing
                 | Self::VolumeDamaged
@@ -330,6 +339,8 @@ impl Alarm {
             Self::Runtime => RUNTIME,
             Self::VolumeFull | Self::VolumeCritical => volumes::VOLUME_FULL,
             Self::StoreBackup => backups::BACKUP_MISSING,
+            Self::BackupShrunk => backups::BACKUP_SHRUNK,
+            Self::BackupsStopped => backups::BACKUPS_STOPPED,
             Self::Store => backups::STORE_DAMAGED,
             Self::StoreDirectory => backups::DIRECTORY_NOT_SHARED,
             Self::Verification => backups::VERIFICATION_FAILED,

@@ -1,6 +1,7 @@
 //! Defines the routes and types of the backup store and its backups.
 
 use mill_model::names::VolumeName;
+use mill_model::retention::Tiers;
 use mill_model::{Advice, Bytes, Timestamp, VolumeId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -22,6 +23,12 @@ pub const CANCEL: Endpoint<VolumeId, (), EmptyAnswer> = Endpoint::delete(
     "Cancel a volume's backup that is running or due",
 )
 .details("A schedule continues at its next time.");
+pub const DISMISS: Endpoint<VolumeId, (), EmptyAnswer> = Endpoint::delete(
+    "/v1/projects/{project}/volumes/{volume}/backup-problems",
+    "Accept that a volume's backups have shrunk or stopped",
+)
+.details("The last good backup may then expire.")
+.access(Access::Admin);
 pub const STORE: Endpoint<(), (), Store> = Endpoint::get("/v1/backup-store", "Show the backup store")
     .refusals(&[Code::NotFound])
     .access(Access::SeeAll);
@@ -43,6 +50,7 @@ pub(crate) const ROUTES: &[Route] = &[
     LIST.route,
     REQUEST.route,
     CANCEL.route,
+    DISMISS.route,
     STORE.route,
     SET_STORE.route,
     REMOVE_STORE.route,
@@ -61,6 +69,16 @@ pub const SHARE_DIRECTORY: &str = "mount the same shared directory on every node
 pub(crate) const BACKUP_MISSING: Advice = Advice::mend(
     "earlier backups are intact; a failed backup is retried every ten minutes",
     "fix the reported cause, then retry with `mill volume backup VOLUME`",
+);
+
+pub(crate) const BACKUP_SHRUNK: Advice = Advice::mend(
+    "the volume may have lost its data; the backup before stays until an admin dismisses this",
+    "`mill volume restore VOLUME --from BACKUP` brings the data back. Then, or if nothing is lost, run `mill backup dismiss VOLUME` as an admin",
+);
+
+pub(crate) const BACKUPS_STOPPED: Advice = Advice::mend(
+    "earlier backups are intact, but newer data isn't saved",
+    "deploy the volume with its former schedule; if the change is intended, run `mill backup dismiss VOLUME` as an admin",
 );
 
 pub(crate) const DIRECTORY_NOT_SHARED: Advice = Advice::mend(
@@ -134,6 +152,12 @@ pub struct StoreSchedule {
     pub backups: String,
     /// Number of backups that it keeps of each volume.
     pub keep: u32,
+    /// Older backups that it keeps too.
+    #[serde(default, skip_serializing_if = "Tiers::is_empty")]
+    pub tiers: Tiers,
+    /// Days for which each day's first backup of a volume stays, whatever its config says. Absent if no admin has chosen.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub protected_days: Option<u32>,
     /// Cron expression or `never`, for reading the latest backups in full.
     pub verification: String,
     /// The time zone of both schedules, such as `Europe/Berlin`.
@@ -148,6 +172,10 @@ pub struct ScheduleChange {
     pub backups: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keep: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tiers: Option<Tiers>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub protected_days: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub verification: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]

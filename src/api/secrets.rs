@@ -38,6 +38,16 @@ pub const DELETE: Endpoint<SecretId, (), Secret> =
     Endpoint::delete("/v1/projects/{project}/secrets/{secret}", "Delete an unused project secret");
 pub const DELETE_SHARED: Endpoint<SecretId, (), Secret> =
     Endpoint::delete("/v1/secrets/{secret}", "Delete an unused shared secret").access(Access::DeployAll);
+pub const ERASE: Endpoint<SecretId, (), ErasedVersions> = Endpoint::delete(
+    "/v1/projects/{project}/secrets/{secret}/retained",
+    "Erase the versions of a project secret that are kept only for backups",
+)
+.access(Access::Admin);
+pub const ERASE_SHARED: Endpoint<SecretId, (), ErasedVersions> = Endpoint::delete(
+    "/v1/secrets/{secret}/retained",
+    "Erase the versions of a shared secret that are kept only for backups",
+)
+.access(Access::Admin);
 pub const VALUE: Endpoint<SecretId, ValueQuery, Value> = Endpoint::get(
     "/v1/projects/{project}/secrets/{secret}/value",
     "Read the value of a project's secret; the audit log records it",
@@ -66,15 +76,27 @@ pub(crate) const ROUTES: &[Route] = &[
     HISTORY_SHARED.route,
     DELETE.route,
     DELETE_SHARED.route,
+    ERASE.route,
+    ERASE_SHARED.route,
     VALUE.route,
     VALUE_SHARED.route,
     ROLL.route,
     ROLL_SHARED.route,
 ];
 
+/// The versions of a secret that were erased.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ErasedVersions {
+    pub versions: Vec<u32>,
+}
+
 impl Api {
     pub async fn secrets(&self) -> Result<Vec<Secret>, ClientError> {
         self.call(LIST, &(), &()).await
+    }
+
+    pub async fn erase_secret(&self, secret: &SecretId) -> Result<ErasedVersions, ClientError> {
+        self.call(by_scope(secret, ERASE, ERASE_SHARED), secret, &()).await
     }
 
     pub async fn set_secret(

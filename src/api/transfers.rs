@@ -175,6 +175,18 @@ pub struct Transfer {
     /// True if this move is a failover: the volumes get the data of their standby copies.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub failover: bool,
+    /// In the answer that begins a restore: the secrets that were deleted or changed since the backup.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub secrets: Vec<BackupSecret>,
+}
+
+/// The version that a secret had at the time of a backup.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct BackupSecret {
+    pub secret: mill_model::SecretId,
+    pub version: u32,
+    /// True if the secret was deleted, and now has that value again.
+    pub restored: bool,
 }
 
 /// Former data of a volume, which its node keeps after an import, a restore or a revert.

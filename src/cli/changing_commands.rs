@@ -8,8 +8,9 @@ use crate::ui::Ui;
 use crate::ui::target_line::announce;
 
 /// Commands that change the cluster or a volume. Those that change a project call [`announce`] once they have found it.
-const CHANGING_COMMANDS: [&str; 39] = [
+const CHANGING_COMMANDS: [&str; 40] = [
     "actors restart",
+    "backup dismiss",
     "backup store remove",
     "backup store set",
     "cert add",
@@ -53,7 +54,19 @@ const CHANGING_COMMANDS: [&str; 39] = [
 /// Commands that only show a setting, unless they get one of these arguments.
 const SETTING_COMMANDS: [(&str, &[&str]); 3] = [
     ("settings", &["changes"]),
-    ("backup schedule", &["schedule", "keep", "verify"]),
+    (
+        "backup schedule",
+        &[
+            "schedule",
+            "keep",
+            "keep_hourly",
+            "keep_daily",
+            "keep_weekly",
+            "keep_monthly",
+            "protect_days",
+            "verify",
+        ],
+    ),
     ("cert issuer", &["directory"]),
 ];
 

@@ -75,13 +75,21 @@ fn block(lines: &[String]) -> Option<String> {
 }
 
 fn backup_line(backup: &BackupPolicy) -> String {
+    let tiers = backup.tiers.periods().map(|(period, count)| format!("{}={count}", period.adjective()));
+    let tiers = tiers.collect::<Vec<_>>().join(" ");
+    let (keep, block) = if tiers.is_empty() {
+        (unless_default(backup.keep, &defaults::BACKUPS_KEPT, |keep| format!("keep={keep}")), None)
+    } else {
+        (None, Some(format!("{{ keep {} {tiers}; }}", backup.keep)))
+    };
     let parts = [
         Some(format!("backup schedule={}", text(&backup.schedule))),
         backup.time_zone.as_ref().map(|zone| format!("time-zone={}", text(zone))),
-        unless_default(backup.keep, &defaults::BACKUPS_KEPT, |keep| format!("keep={keep}")),
+        keep,
         backup.before.as_ref().map(|command| format!("before={}", text(command))),
         (!backup.pause).then(|| "pause=#false".to_owned()),
         (!backup.all_volumes).then(|| "all-volumes=#false".to_owned()),
+        block,
     ];
     parts.into_iter().flatten().collect::<Vec<_>>().join(" ")
 }

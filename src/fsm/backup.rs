@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use mill_model::names::VolumeName;
+use mill_model::retention::Tiers;
 use mill_model::spec::BackupPolicy;
 use mill_model::{Bytes, Timestamp, VolumeId};
 
@@ -38,6 +39,9 @@ pub struct StoreSchedule {
     pub time_zone: Option<String>,
     /// Number of backups that `backups` keeps of each volume.
     pub keep: u32,
+    pub tiers: Tiers,
+    /// Days for which each day's first backup of a volume stays, whatever its config says. `None`: no admin has chosen.
+    pub protected_days: Option<u32>,
     pub set_at: Timestamp,
 }
 
@@ -110,6 +114,9 @@ pub struct SavedBackup {
     pub bytes: Bytes,
     /// `None` if no container was paused, and below [`crate::level::BACKUP_PAUSES`].
     pub pause: Option<BackupPause>,
+    /// The longest time between two backups of the volume's schedule. `None` without a schedule, and below
+    /// [`crate::level::BACKUP_HISTORY`].
+    pub interval_days: Option<u32>,
 }
 
 /// The time for which a backup has paused the containers that write to a volume.

@@ -11,7 +11,7 @@ use mill_model::mirror::MirrorId;
 use mill_model::names::ReceiverName;
 use mill_model::spec::Place;
 use mill_model::{
-    AllocId, ClusterSettings, ContainerSpec, DeployId, ImageId, ImageRef, Networks, NodeId, ProjectName,
+    AllocId, ClusterSettings, ContainerSpec, DeployId, ImageId, ImageRef, Networks, NodeId, Pin, ProjectName,
     RegistryHost, SecretId, ServiceSpec, SpecHash, TaskSpec, Timestamp, TokenId, TransferId, VolumeId,
     Workload, WorkloadName,
 };
@@ -19,6 +19,7 @@ use mill_model::{
 use crate::access::{AuditRecord, RegistryLogin, RetiringCa, Token};
 use crate::alloc::Alloc;
 use crate::backup::BackupStore;
+use crate::backup_watch::BackupWatch;
 use crate::certificate::Certificates;
 use crate::cloud::Provider;
 use crate::data_origin::FormerData;
@@ -39,6 +40,7 @@ use crate::project::Project;
 use crate::purge::Purge;
 use crate::rebalance::Rebalance;
 use crate::recovery::VolumeRecovery;
+use crate::retained_secret::RetainedSecret;
 use crate::secret::Secret;
 use crate::shipping::Shipping;
 use crate::spawn::Spawn;
@@ -99,6 +101,7 @@ pub struct Cluster {
     pub leftovers: OrdSet<Leftover>,
     pub mirrors: OrdMap<MirrorId, Mirror>,
     pub backup_store: Option<BackupStore>,
+    pub backup_watches: OrdMap<VolumeId, BackupWatch>,
     pub(crate) epochs: Epochs,
     pub recovery: VolumeRecovery,
     /// True for a test restore, which must not affect its original or what that uses.
@@ -134,6 +137,7 @@ pub struct Cluster {
     pub runnables: OrdMap<SpecHash, Runnable>,
     /// Secrets, sealed. Those without a version are deleted: see [`Cluster::secret`].
     pub(crate) secrets: OrdMap<SecretId, Arc<Secret>>,
+    pub retained_secrets: OrdMap<Pin, RetainedSecret>,
     pub(crate) next_node: NodeId,
     pub(crate) next_deploy: DeployId,
     pub(crate) next_event: u64,
@@ -203,6 +207,7 @@ impl Default for Cluster {
             leftovers: OrdSet::new(),
             mirrors: OrdMap::new(),
             backup_store: None,
+            backup_watches: OrdMap::new(),
             epochs: Epochs::default(),
             recovery: VolumeRecovery::default(),
             is_rehearsal: false,
@@ -225,6 +230,7 @@ impl Default for Cluster {
             rebalance: None,
             runnables: OrdMap::new(),
             secrets: OrdMap::new(),
+            retained_secrets: OrdMap::new(),
             next_node: NodeId(1),
             next_deploy: DeployId(1),
             next_event: 1,

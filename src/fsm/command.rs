@@ -11,7 +11,7 @@ use mill_model::names::VolumeName;
 use mill_model::node::NodeFacts;
 use mill_model::volume::ReplicaPath;
 use mill_model::{
-    AllocId, AllocStatus, DeployId, ImageId, ImageRef, Issuer, LabelName, Labels, Networks, NodeId,
+    AllocId, AllocStatus, DeployId, ImageId, ImageRef, Issuer, LabelName, Labels, Networks, NodeId, Pin,
     ProjectName, RegistryHost, Role, SecretId, SettingsChange, TaskSpec, Term, Timestamp, TokenId, TokenName,
     TransferId, VolumeId, Workload, WorkloadName,
 };
@@ -345,6 +345,12 @@ pub enum DataCommand {
     ForgetDeletion(VolumeId, Timestamp),
     /// Brings back the secrets of a purged project.
     RestoreSecrets(ProjectName),
+    /// Accepts that a volume's backups have become smaller or rarer.
+    DismissBackupProblems(VolumeId),
+    /// Erases versions that were kept for backups.
+    EraseSecrets(Vec<Pin>),
+    /// Brings deleted secrets back with the values of these versions.
+    ReviveSecrets(Vec<Pin>),
     /// Makes an imported volume the anonymous volume of a replica.
     AssignVolume(VolumeId, ReplicaPath),
     /// Gives up disposable volumes whose node is lost. Their services create them again.

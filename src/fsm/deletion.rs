@@ -105,10 +105,7 @@ impl Cluster {
         }
         for (id, secret) in self.purged_secrets(&id.project) {
             let newer = secret.versions.into_iter().filter(|(number, _)| Some(*number) > secret.purged);
-            self.secrets.insert(
-                id,
-                Arc::new(Secret { latest: secret.latest, versions: newer.collect(), purged: None }),
-            );
+            self.put_secret(&id, Secret { latest: secret.latest, versions: newer.collect(), purged: None });
         }
         self.prune_secrets();
     }

@@ -80,11 +80,6 @@ impl Cluster {
         self.secrets.iter().filter(|(_, secret)| secret.exists())
     }
 
-    /// The same with those of purged projects, which also need each new cluster key.
-    pub fn stored_secrets(&self) -> impl Iterator<Item = (&SecretId, &Arc<Secret>)> {
-        self.secrets.iter()
-    }
-
     /// A secret, sealed.
     pub fn secret(&self, id: &SecretId) -> Option<&Arc<Secret>> {
         self.secrets.get(id).filter(|secret| secret.exists())
@@ -92,7 +87,8 @@ impl Cluster {
 
     /// The numbers continue after a deletion or a purge, because the earlier versions may still be stored.
     pub fn next_secret_version(&self, id: &SecretId) -> u32 {
-        self.secrets.get(id).map_or(0, |secret| secret.latest).saturating_add(1)
+        let retained = self.retained_versions(id).next_back().map_or(0, |pin| pin.version);
+        self.secrets.get(id).map_or(0, |secret| secret.latest).max(retained).saturating_add(1)
     }
 
     /// The version of a secret that a pin names.

@@ -97,6 +97,9 @@ impl Cluster {
         self.by_node = self.by_node.iter().map(|(node, on_node)| (*node, mine(on_node))).collect();
         // A shared one may be used by every project; who does so shows only in projects.
         self.secrets = kept(&self.secrets, |id, _| id.scope.project().is_none_or(sees));
+        self.retained_secrets =
+            kept(&self.retained_secrets, |pin, _| pin.secret.scope.project().is_none_or(sees));
+        self.backup_watches = kept(&self.backup_watches, |id, _| sees(&id.project));
         self.addresses = kept(&self.addresses, |workload, _| sees(&workload.project));
         self.former_addresses =
             self.former_addresses.iter().filter(|(workload, _)| sees(&workload.project)).cloned().collect();

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::names::VolumeName;
 use crate::volume::ReplicaPath;
-use crate::{Bytes, Digest, Timestamp, VolumeId, Workload};
+use crate::{Bytes, Digest, Pin, Timestamp, VolumeId, Workload};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Snapshot {
@@ -60,6 +60,26 @@ pub struct SavedVolume {
     /// `None` for a named volume, and in snapshots before version 0.4.
     #[serde(default)]
     pub replica: Option<ReplicaPath>,
+    /// `None` in snapshots before version 0.5.
+    #[serde(default)]
+    pub record: Option<BackupRecord>,
+}
+
+/// The settings and the project's state with which a volume was saved.
+#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupRecord {
+    /// False if a user or a deploy has requested it.
+    pub is_scheduled: bool,
+    /// The number of such backups that its volume kept.
+    pub keep: u32,
+    /// The time at which its schedule would let it expire. A lower `keep` doesn't shorten that.
+    pub kept_until: Timestamp,
+    /// The versions that the project ran with, and the latest of its own secrets.
+    pub secrets: BTreeSet<Pin>,
+    /// The volumes that the project's config mounted.
+    pub used_volumes: BTreeSet<VolumeName>,
+    /// The project's other volumes.
+    pub unused_volumes: BTreeSet<VolumeName>,
 }
 
 impl Snapshot {

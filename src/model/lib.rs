@@ -48,6 +48,7 @@ pub mod random;
 pub mod reboot;
 pub mod resources;
 mod retained_log;
+pub mod retention;
 pub mod route;
 mod run_state;
 pub mod schedule;

@@ -6,6 +6,7 @@
 //! |---|---|---|
 //! | volume | `/PROJECT/VOLUME` | the tags `size=BYTES`, `created=MILLISECONDS`, `with=VOLUME` and `companion` |
 //! | anonymous volume | the same | also the tags `service=NAME` and `slot=NUMBER`, and its path in the container as the description |
+//! | volume, since 0.5 | the same | also `scheduled`, `keep=NUMBER`, `until=MILLISECONDS`, `secret=SECRET@VERSION`, `uses=VOLUME` and `has=VOLUME` |
 //! | cluster state | `/cluster.state` | the digests of its images as the description, one per line |
 //! | image | `/cluster.images/PROJECT/NAME` | its digest as the description |
 //!
@@ -17,9 +18,10 @@ use std::io;
 use std::path::PathBuf;
 
 use mill_drivers::store::StoreError;
-use mill_model::backup::{SavedVolume, Snapshot, StatePosition, Subject};
+use mill_model::backup::{BackupRecord, SavedVolume, Snapshot, StatePosition, Subject};
+use mill_model::names::VolumeName;
 use mill_model::volume::ReplicaPath;
-use mill_model::{Bytes, Timestamp, Workload};
+use mill_model::{Bytes, Pin, Timestamp, Workload};
 use pariter::IteratorExt as _;
 use rustic_core::jiff::tz::TimeZone;
 use rustic_core::repofile::SnapshotFile;
@@ -36,6 +38,12 @@ const WITH_TAG: &str = "with=";
 const COMPANION_TAG: &str = "companion";
 const SERVICE_TAG: &str = "service=";
 const SLOT_TAG: &str = "slot=";
+const SCHEDULED_TAG: &str = "scheduled";
+const KEEP_TAG: &str = "keep=";
+const UNTIL_TAG: &str = "until=";
+const SECRET_TAG: &str = "secret=";
+const USED_TAG: &str = "uses=";
+const UNUSED_TAG: &str = "has=";
 const EPOCH_TAG: &str = "epoch=";
 const STATE_TAG: &str = "state=";
 const STATE_PATH: &str = "/cluster.state";
@@ -116,6 +124,7 @@ pub(crate) fn draft(Label { series, at, written_by }: &Label, subject: &Subject)
             tags.extend(volume.created_at.map(|at| format!("{CREATED_TAG}{}", at.0)));
             tags.extend(volume.with.iter().map(|name| format!("{WITH_TAG}{name}")));
             tags.extend(volume.is_companion.then(|| COMPANION_TAG.to_owned()));
+            tags.extend(volume.record.iter().flat_map(record_tags));
             if let Some(ReplicaPath { service, slot, path }) = &volume.replica {
                 tags.extend([format!("{SERVICE_TAG}{service}"), format!("{SLOT_TAG}{slot}")]);
                 file.description = Some(path.clone());
@@ -153,6 +162,7 @@ pub(crate) fn describe(file: &SnapshotFile) -> Option<Snapshot> {
             with: values(WITH_TAG).filter_map(|name| name.parse().ok()).collect(),
             is_companion: file.tags.contains(COMPANION_TAG),
             replica: replica(),
+            record: read_record(file),
         })
     };
     Some(Snapshot {
@@ -165,4 +175,31 @@ pub(crate) fn describe(file: &SnapshotFile) -> Option<Snapshot> {
             .map(|(epoch, time)| StatePosition { epoch: Timestamp(epoch), time: Timestamp(time) }),
         bytes: Bytes(file.summary.as_ref().map_or(0, |summary| summary.total_bytes_processed)),
     })
+}
+
+fn record_tags(record: &BackupRecord) -> Vec<String> {
+    let mut tags = vec![format!("{KEEP_TAG}{}", record.keep), format!("{UNTIL_TAG}{}", record.kept_until.0)];
+    tags.extend(record.is_scheduled.then(|| SCHEDULED_TAG.to_owned()));
+    tags.extend(record.secrets.iter().map(|pin| format!("{SECRET_TAG}{}@{}", pin.secret, pin.version)));
+    tags.extend(record.used_volumes.iter().map(|name| format!("{USED_TAG}{name}")));
+    tags.extend(record.unused_volumes.iter().map(|name| format!("{UNUSED_TAG}{name}")));
+    tags
+}
+
+fn read_record(file: &SnapshotFile) -> Option<BackupRecord> {
+    let values = |name| file.tags.iter().filter_map(move |tag| tag.strip_prefix::<&str>(name));
+    let pin = |text: &str| {
+        let (secret, version) = text.rsplit_once('@')?;
+        Some(Pin { secret: secret.parse().ok()?, version: version.parse().ok()? })
+    };
+    let mut record = BackupRecord {
+        is_scheduled: file.tags.contains(SCHEDULED_TAG),
+        keep: values(KEEP_TAG).next()?.parse().ok()?,
+        kept_until: Timestamp(values(UNTIL_TAG).next()?.parse().ok()?),
+        ..BackupRecord::default()
+    };
+    record.secrets.extend(values(SECRET_TAG).filter_map(pin));
+    record.used_volumes.extend(values(USED_TAG).filter_map(|name| name.parse::<VolumeName>().ok()));
+    record.unused_volumes.extend(values(UNUSED_TAG).filter_map(|name| name.parse::<VolumeName>().ok()));
+    Some(record)
 }

@@ -4,6 +4,8 @@ use mill_api::backups::{RecoveryFailure, VolumeRecovery};
 use mill_api::doctor::{Check, Finding};
 use mill_control::backups::{long_pause, unprotected, unsaved_mounts};
 use mill_fsm::Cluster;
+use mill_fsm::level::BACKUP_HISTORY;
+use mill_model::retention::PROTECTED_DAYS;
 use mill_model::{Timestamp, VolumeId};
 
 /// Volumes that `mill status` names. More wouldn't fit on a line.
@@ -84,6 +86,18 @@ pub fn finding(cluster: &Cluster, now: Timestamp) -> Option<Finding> {
     let what = format!("not backed up: {}", [volumes, mounts].concat().join(", "));
     let fix = format!("{}; `backup schedule=\"never\"` excludes data on purpose", fixes.join("; "));
     Some(Finding::warn(Check::Backups, what, fix))
+}
+
+/// The finding of `mill doctor` for a store from before Mill 0.5, until an admin chooses.
+pub fn floor_finding(cluster: &Cluster) -> Option<Finding> {
+    let is_open =
+        cluster.level >= BACKUP_HISTORY && cluster.writable_store()?.schedule.protected_days.is_none();
+    is_open.then(|| {
+        let fix = format!(
+            "`mill backup schedule --protect-days {PROTECTED_DAYS}` keeps each day's first backup for {PROTECTED_DAYS} days; 0 declines that"
+        );
+        Finding::warn(Check::Backups, "a project's config alone decides how long its backups stay", fix)
+    })
 }
 
 const fn unprotected_hint(cluster: &Cluster) -> &'static str {

@@ -92,7 +92,7 @@ fn service(spec: &ServiceSpec) -> Fields {
         let volumes = if backup.all_volumes { "" } else { ", scheduled volumes only" };
         fields.set(
             format!("backup {}", backup.volume),
-            format!("{} ({zone}, keep {}{pause}{volumes})", backup.schedule, backup.keep),
+            format!("{} ({zone}, keep {}{}{pause}{volumes})", backup.schedule, backup.keep, backup.tiers),
         );
         fields.maybe(&format!("backup {} before", backup.volume), backup.before.clone());
     }

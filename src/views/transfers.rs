@@ -43,6 +43,7 @@ pub fn transfer(view: &View<'_>, transfer: &stored::Transfer) -> Transfer {
         starting,
         gap_ms,
         failover: transfer.is_failover(),
+        secrets: vec![],
     }
 }
 

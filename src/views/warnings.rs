@@ -92,6 +92,8 @@ pub fn of_cluster(view: &View<'_>, now: Timestamp) -> Vec<Warning> {
         let detail = format!(": {trouble}");
         all.push(match subject {
             Trouble::Volume(id) => Warning::new(Alarm::StoreBackup, &id, detail).in_project(&id.project),
+            Trouble::Shrunk(id) => Warning::new(Alarm::BackupShrunk, &id, detail).in_project(&id.project),
+            Trouble::Stopped(id) => Warning::new(Alarm::BackupsStopped, &id, detail).in_project(&id.project),
             Trouble::State => Warning::new(Alarm::StoreBackup, &"cluster", detail),
             Trouble::Images => Warning::new(Alarm::StoreBackup, &"images", detail),
             Trouble::Damage => Warning::new(Alarm::Store, &"files", detail),

@@ -121,7 +121,7 @@ async fn volumes_of_a_service_are_saved_with_the_state_and_expired_restored_and_
         })
         .await;
     };
-    for text in ["first", "second", "third"] {
+    for text in ["earliest", "first", "second", "third"] {
         write(text);
         api.set_secret(&"shop/other".parse().unwrap(), text.as_bytes().to_vec().into()).await.unwrap();
         let changes = machine.cluster().backup_store.as_ref().unwrap().status.changes;
@@ -129,7 +129,11 @@ async fn volumes_of_a_service_are_saved_with_the_state_and_expired_restored_and_
         assert!(machine.cluster().backup_store.as_ref().unwrap().status.saved.changes >= changes);
     }
     let all = api.call(LIST, &(), &()).await.unwrap();
-    assert_eq!(all.iter().filter(|backup| backup.with.len() == 1).count(), 4, "two sets are kept: {all:?}");
+    assert_eq!(
+        all.iter().filter(|backup| backup.with.len() == 1).count(),
+        6,
+        "the day's first set and the last two are kept: {all:?}"
+    );
 
     write("unsaved");
     let request = TransferRequest {

@@ -64,7 +64,7 @@ async fn nothing_is_kept(node: &TestNode) {
         let copies = node.fakes.volumes.replaced().await.unwrap();
         let cluster = node.cluster();
         let left =
-            [copies.len(), cluster.volumes.len(), cluster.deletions.len(), cluster.stored_secrets().count()];
+            [copies.len(), cluster.volumes.len(), cluster.deletions.len(), cluster.stored_versions().count()];
         if left == [0; 4] { Ok(()) } else { Err(format!("{left:?}")) }
     })
     .await;

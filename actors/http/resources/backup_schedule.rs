@@ -5,10 +5,11 @@ use std::sync::Arc;
 use mill_api::backups::{self, ScheduleChange, Store, WEEKLY};
 use mill_api::{ApiError, Code};
 use mill_fsm::backup::StoreSchedule;
-use mill_fsm::level::BACKUP_SETS;
+use mill_fsm::level::{BACKUP_HISTORY, BACKUP_SETS};
 use mill_fsm::{Cluster, DataCommand, DataRefusal};
 use mill_model::Timestamp;
 use mill_model::limits::BACKUPS_KEPT_MAX;
+use mill_model::retention::PROTECTED_DAYS;
 use mill_model::schedule::{NEVER, next_time, time_zone};
 use mill_model::spec::defaults::BACKUPS_KEPT;
 
@@ -27,7 +28,15 @@ pub(super) fn initial(cluster: &Cluster, now: Timestamp) -> StoreSchedule {
     if cluster.level < BACKUP_SETS {
         return StoreSchedule::default();
     }
-    StoreSchedule { verification: Some(WEEKLY.to_owned()), set_at: now, ..StoreSchedule::default() }
+    let schedule =
+        StoreSchedule { verification: Some(WEEKLY.to_owned()), set_at: now, ..StoreSchedule::default() };
+    with_floor(cluster, schedule)
+}
+
+/// Gives the schedules of a new store the floor, unless an admin has chosen another.
+pub(super) fn with_floor(cluster: &Cluster, schedule: StoreSchedule) -> StoreSchedule {
+    let default = (cluster.level >= BACKUP_HISTORY).then_some(PROTECTED_DAYS);
+    StoreSchedule { protected_days: schedule.protected_days.or(default), ..schedule }
 }
 
 pub(super) fn describe(schedule: &StoreSchedule) -> backups::StoreSchedule {
@@ -35,6 +44,8 @@ pub(super) fn describe(schedule: &StoreSchedule) -> backups::StoreSchedule {
     backups::StoreSchedule {
         backups: or_never(&schedule.backups),
         keep: if schedule.keep == 0 { BACKUPS_KEPT } else { schedule.keep },
+        tiers: schedule.tiers,
+        protected_days: schedule.protected_days,
         verification: or_never(&schedule.verification),
         time_zone: schedule.time_zone.as_deref().unwrap_or("UTC").to_owned(),
     }
@@ -56,6 +67,13 @@ fn changed(present: &StoreSchedule, change: ScheduleChange, now: Timestamp) -> A
         return Err(ApiError::new(Code::BadRequest, format!("a schedule can't keep {keep} backups"))
             .hint(format!("choose a number from 1 to {BACKUPS_KEPT_MAX}")));
     }
+    let tiers = change.tiers.unwrap_or(present.tiers);
+    let protected_days = change.protected_days.or(present.protected_days);
+    let mut counts = tiers.periods().map(|(_, count)| count).chain(protected_days);
+    if let Some(count) = counts.find(|count| *count > BACKUPS_KEPT_MAX) {
+        return Err(ApiError::new(Code::BadRequest, format!("a store can't keep {count} periods"))
+            .hint(format!("choose a number from 0 to {BACKUPS_KEPT_MAX}")));
+    }
     let zone = change.time_zone.unwrap_or(present.time_zone);
     if time_zone(Some(&zone)).is_none() {
         return Err(ApiError::new(Code::BadRequest, format!("`{zone:.64}` isn't a time zone"))
@@ -66,6 +84,8 @@ fn changed(present: &StoreSchedule, change: ScheduleChange, now: Timestamp) -> A
         verification: read_expression(change.verification.unwrap_or(present.verification))?,
         time_zone: Some(zone),
         keep,
+        tiers,
+        protected_days,
         set_at: now,
     })
 }

@@ -38,6 +38,7 @@ pub(crate) fn serve(router: &mut Router) {
         .serve(backups::LIST, list)
         .serve(backups::REQUEST, request)
         .serve(backups::CANCEL, cancel)
+        .serve(backups::DISMISS, dismiss)
         .serve(backups::STORE, show)
         .serve(backups::SET_STORE, set)
         .serve(backups::REMOVE_STORE, remove);
@@ -187,6 +188,23 @@ async fn cancel(Call { server, caller, cluster, .. }: Call, id: VolumeId) -> Ans
     Ok(EmptyAnswer {})
 }
 
+async fn dismiss(Call { server, caller, cluster, .. }: Call, id: VolumeId) -> Answer<EmptyAnswer> {
+    let problems = troubles(&cluster, server.now(), &server.timings);
+    if !problems.iter().any(|(it, _)| matches!(it, Trouble::Shrunk(of) | Trouble::Stopped(of) if *of == id)) {
+        return Err(ApiError::new(
+            Code::NotFound,
+            format!("the backups of `{id}` have neither shrunk nor stopped"),
+        )
+        .hint("`mill status` lists the problems"));
+    }
+    let command = DataCommand::DismissBackupProblems(id.clone()).into();
+    let is_dismissed = |cluster: &Cluster, _: &_| {
+        cluster.backup_watches.get(&id).is_none_or(|it| it.shrinks.is_empty() && it.interval_days.is_none())
+    };
+    server.write(&caller.answering(&EmptyAnswer {}), command, is_dismissed).await?;
+    Ok(EmptyAnswer {})
+}
+
 async fn show(Call { server, cluster, .. }: Call) -> Answer<Store> {
     describe(&server, &cluster, false)
 }
@@ -198,7 +216,9 @@ pub(super) fn describe(server: &Server, cluster: &Cluster, created: bool) -> Ans
         .ok_or_else(|| ApiError { code: Code::NotFound, ..refused(&DataRefusal::NoStore) })?;
     let next_at = state_due(cluster, server.now(), &server.timings).map(|due| due.max(server.now()));
     let mut problems = troubles(cluster, server.now(), &server.timings);
-    problems.retain(|(subject, _)| !matches!(subject, Trouble::Volume(_) | Trouble::State));
+    problems.retain(|(subject, _)| {
+        !matches!(subject, Trouble::Volume(_) | Trouble::Shrunk(_) | Trouble::Stopped(_) | Trouble::State)
+    });
     Ok(Store {
         problems: problems.into_iter().map(|(_, problem)| problem).collect(),
         location: store.location.clone(),
@@ -293,8 +313,11 @@ fn successor(cluster: &Cluster, location: &str, now: Timestamp) -> BackupStore {
         state_backups: Default::default(),
         former_series: present.map(|store| store.former_series.clone()).unwrap_or_default(),
         status,
-        schedule: present
-            .map_or_else(|| backup_schedule::initial(cluster, now), |store| store.schedule.clone()),
+        schedule: match present {
+            Some(store) if store.location == location => store.schedule.clone(),
+            Some(store) => backup_schedule::with_floor(cluster, store.schedule.clone()),
+            None => backup_schedule::initial(cluster, now),
+        },
     }
 }
 

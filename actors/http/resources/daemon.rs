@@ -55,6 +55,7 @@ async fn doctor(Call { server, cluster: visible, .. }: Call) -> Answer<Report> {
     findings.extend(container_paths::finding(&server, &cluster, Origins::All).await);
     findings.extend(certificates(&visible, server.now(), &server.timings));
     findings.extend(backups::finding(&visible, server.now()));
+    findings.extend(backups::floor_finding(&visible));
     Ok(Report { node: Some(server.node_name()), findings })
 }
 

@@ -3,6 +3,7 @@
 mod actors;
 pub(crate) mod adoption;
 mod backup_schedule;
+mod backup_secrets;
 pub(crate) mod backups;
 mod builders;
 mod certs;
@@ -56,6 +57,7 @@ pub(super) fn router() -> Router {
     let resources = [
         actors::serve,
         backup_schedule::serve,
+        backup_secrets::serve,
         backups::serve,
         failover::serve,
         certs::serve,

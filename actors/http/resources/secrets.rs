@@ -142,14 +142,19 @@ async fn value(
     id: SecretId,
     ValueQuery { version }: ValueQuery,
 ) -> Answer<Value> {
-    let secret = cluster.secret(&id).ok_or_else(|| none(&cluster, &id))?;
-    let number = version.unwrap_or(secret.latest);
+    let secret = cluster.secret(&id);
+    let latest = secret.map(|secret| secret.latest);
+    let number = version.or(latest).ok_or_else(|| none(&cluster, &id))?;
     // The newest value is visible if the project runs with it again.
     let is_visible = |kept: &&SecretVersion| {
-        number == secret.latest
-            || id.scope.project().is_none_or(|it| server.may_recover(&caller, it, kept.at))
+        Some(number) == latest || id.scope.project().is_none_or(|it| server.may_recover(&caller, it, kept.at))
     };
-    let kept = secret.versions.get(&number).filter(is_visible).ok_or_else(|| {
+    let retained = cluster.retained_secrets.get(&Pin { secret: id.clone(), version: number });
+    let kept = secret.and_then(|secret| secret.versions.get(&number)).or(retained.map(|it| &it.version));
+    let kept = kept.filter(is_visible).ok_or_else(|| {
+        if secret.is_none() {
+            return none(&cluster, &id);
+        }
         ApiError::new(Code::NotFound, format!("the secret `{id}` has no version {number}"))
             .because("that version never existed, is no longer kept, or is from before a purge")
             .hint(format!("`mill secret history {id}` lists the available versions"))

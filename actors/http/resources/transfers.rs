@@ -13,7 +13,7 @@ use mill_model::{Bytes, NodeId, Role, VolumeId};
 use mill_views::standbys::failover_hint;
 use tokio::time::timeout;
 
-use super::{backups, data_origins, replaced_budget};
+use super::{backup_secrets, backups, data_origins, replaced_budget};
 use crate::lookup;
 use crate::refusal::rejected_write;
 use crate::router::{Answer, Call, Router};
@@ -155,14 +155,29 @@ async fn begin(call: Call, id: VolumeId, request: TransferRequest) -> Answer<Tra
     if is_budgeted {
         replaced_budget::check_transfer(&call, &transfer).await?;
     }
-    let doing = caller
-        .doing(&format!("{:?} on {}", request.kind, server.view(&cluster).node_name(to)).to_lowercase());
-    server
-        .write(&doing, DataCommand::BeginTransfer(transfer.clone()).into(), |cluster, _| {
-            cluster.transfers.contains_key(&transfer.id)
-        })
-        .await?;
-    Ok(show(&call, &transfer).await)
+    submit(&call, request.kind, &transfer, set.first()).await
+}
+
+async fn submit(
+    call: &Call,
+    kind: TransferKind,
+    transfer: &stored::Transfer,
+    backup: Option<&Snapshot>,
+) -> Answer<Transfer> {
+    let Call { server, caller, .. } = call;
+    // The secrets come first, so that an interruption can't leave the data without them.
+    let secrets = match backup {
+        Some(backup) if kind == TransferKind::Restore => {
+            backup_secrets::restore(call, &transfer.project, backup).await?
+        }
+        _ => vec![],
+    };
+
+    let node = server.view(&server.cluster()).node_name(transfer.to);
+    let doing = caller.doing(&format!("{kind:?} on {node}").to_lowercase());
+    let command = DataCommand::BeginTransfer(transfer.clone()).into();
+    server.write(&doing, command, |cluster, _| cluster.transfers.contains_key(&transfer.id)).await?;
+    Ok(Transfer { secrets, ..show(call, transfer).await })
 }
 
 /// Returns true if a request asks for the active transfer. A client that was interrupted then follows it again.

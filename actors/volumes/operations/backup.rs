@@ -36,6 +36,7 @@ pub(super) struct Backup {
     mounts: BTreeMap<VolumeId, MountedVolume>,
     /// The volumes that are due. The others are companions.
     wanted: BTreeSet<VolumeId>,
+    begun_at: Timestamp,
     /// The snapshots in the store.
     snapshots: Vec<Snapshot>,
     /// The position of the state with which they were compared.
@@ -90,6 +91,7 @@ impl Backup {
             BackupOperation::Prepare { volumes, wanted, begun_at } => {
                 self.progress = Some(node.channels.volumes.begin_backup(volumes.keys(), begun_at));
                 self.wanted = wanted;
+                self.begun_at = begun_at;
                 return self.prepare(node, volumes).await;
             }
             BackupOperation::RunCommand { container, command } => {
@@ -107,10 +109,9 @@ impl Backup {
             BackupOperation::Expire => {
                 self.mounts.clear();
                 let cluster = node.cluster();
-                let expired = self
-                    .wanted
-                    .first()
-                    .map(|id| History::new(&cluster, &self.snapshots).expired_volumes(&id.project));
+                let expired = self.wanted.first().map(|id| {
+                    History::new(&cluster, &self.snapshots).expired_volumes(&id.project, node.now())
+                });
                 forget(node, expired.unwrap_or_default()).await?;
             }
         }
@@ -186,7 +187,7 @@ impl Backup {
         let history = History::new(&cluster, &self.snapshots);
         let source_of = |(index, (id, mounted)): (usize, (&VolumeId, &MountedVolume))| SaveSource {
             directory: copies.get(index).map_or_else(|| mounted.path.clone(), FinishedCopy::directory),
-            subject: Subject::Volume(self.describe(&cluster, id)),
+            subject: Subject::Volume(self.describe(&cluster, &history, id)),
             parent: history.latest(id).filter(|it| history.is_own(it)).map(|parent| parent.id.clone()),
             change_times: copies.get(index).and_then(FinishedCopy::change_times),
             device: copies.get(index).and_then(FinishedCopy::device),
@@ -212,7 +213,13 @@ impl Backup {
         let saved = snapshots.iter().filter_map(|it| {
             Some((
                 it.volume()?.id.clone(),
-                SavedBackup { id: it.id.clone(), begun_at: it.at, bytes: it.bytes, pause: None },
+                SavedBackup {
+                    id: it.id.clone(),
+                    begun_at: it.at,
+                    bytes: it.bytes,
+                    pause: None,
+                    interval_days: None,
+                },
             ))
         });
         let reply = Reply::Saved(saved.collect());
@@ -220,7 +227,7 @@ impl Backup {
         Ok(reply)
     }
 
-    fn describe(&self, cluster: &Cluster, id: &VolumeId) -> SavedVolume {
+    fn describe(&self, cluster: &Cluster, history: &History<'_>, id: &VolumeId) -> SavedVolume {
         let volume = cluster.volumes.get(id);
         let owner = volume.and_then(|volume| volume.owner.clone());
         SavedVolume {
@@ -230,6 +237,7 @@ impl Backup {
             replica: owner.map(|it| ReplicaPath { service: it.service, slot: it.slot, path: it.path }),
             with: self.mounts.keys().filter(|other| *other != id).map(|other| other.name.clone()).collect(),
             is_companion: !self.wanted.contains(id),
+            record: Some(history.record(id, self.begun_at)),
         }
     }
 }

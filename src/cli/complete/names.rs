@@ -44,7 +44,7 @@ pub(super) enum Names {
 }
 
 /// The arguments that are names: command, argument, of what. A command of `*` is every one.
-const ARGUMENTS: [(&str, &str, Names); 71] = [
+const ARGUMENTS: [(&str, &str, Names); 73] = [
     ("*", "context", Names::Contexts),
     ("allocs", "name", Names::Services),
     ("allocs", "project", Names::Projects),
@@ -83,6 +83,7 @@ const ARGUMENTS: [(&str, &str, Names); 71] = [
     ("rollback", "to", Names::Deploys),
     ("scale", "name", Names::Services),
     ("secret delete", "name", Names::Secrets),
+    ("secret erase", "name", Names::Secrets),
     ("secret get", "name", Names::Secrets),
     ("secret history", "name", Names::Secrets),
     ("secret roll", "name", Names::Secrets),
@@ -107,6 +108,7 @@ const ARGUMENTS: [(&str, &str, Names); 71] = [
     ("volume cancel", "volume", Names::Volumes),
     ("backup list", "volume", Names::Volumes),
     ("backup verify", "volume", Names::Volumes),
+    ("backup dismiss", "volume", Names::Volumes),
     ("volume release", "volume", Names::Volumes),
     ("volume release", "node", Names::Nodes),
     ("volume move", "node", Names::Nodes),

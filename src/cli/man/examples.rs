@@ -14,7 +14,7 @@ pub(super) fn of(path: &[&str]) -> &'static [Example] {
     all.find(|(command, _)| *command == path).map_or(&[], |(_, examples)| examples)
 }
 
-const EXAMPLES: [(&str, &[Example]); 130] = [
+const EXAMPLES: [(&str, &[Example]); 132] = [
     (
         "",
         &[
@@ -105,6 +105,7 @@ const EXAMPLES: [(&str, &[Example]); 130] = [
     ("secret list", &[("mill secret list", "List secrets and the services that use them.")]),
     ("secret history", &[("mill secret history db.password", "List the versions and where each is used.")]),
     ("secret roll", &[("mill secret roll db.password", "Roll out the latest version.")]),
+    ("secret erase", &[("mill secret erase shop/db.password", "Erase what is kept of it for backups.")]),
     ("secret delete", &[("mill secret delete db.password", "Delete the secret if it is unused.")]),
     (
         "run",
@@ -184,6 +185,7 @@ const EXAMPLES: [(&str, &[Example]); 130] = [
             ),
         ],
     ),
+    ("backup dismiss", &[("mill backup dismiss shop/queue", "Accept that the volume has become small.")]),
     ("backup schedule", &[("mill backup schedule nightly --keep 30", "Keep a month of nightly backups.")]),
     ("recover", &[("mill recover", "Restore quorum on the only surviving node.")]),
     ("node", &[("mill node label node-2 zone=b", "Set a label for use in `place` constraints.")]),

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use mill_api::Api;
-use mill_api::transfers::{GET, Transfer, TransferKind, TransferQuery, TransferRequest, TransferState};
+use mill_api::transfers::{
+    BackupSecret, GET, Transfer, TransferKind, TransferQuery, TransferRequest, TransferState,
+};
 use mill_api::volumes::Volume;
 use mill_model::VolumeId;
 use mill_model::text::space;
@@ -168,4 +170,20 @@ pub(crate) fn names(transfer: &Transfer) -> String {
 
 fn list(names: &[impl ToString]) -> String {
     names.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+}
+
+/// Names the secrets that the restored data may need.
+pub(crate) fn say_secrets(ui: &mut Ui<'_>, secrets: &[BackupSecret]) -> Result<(), CliError> {
+    for BackupSecret { secret, version, restored } in secrets {
+        ui.say(&if *restored {
+            format!("the deleted secret {secret} is back, with its value from the time of the backup")
+        } else {
+            let shared = if secret.scope.project().is_none() { " --shared" } else { "" };
+            format!(
+                "warning: the secret {secret} has changed since the backup. If the data needs the earlier value, \
+                 `mill secret get {secret}{shared} --version {version}` prints it"
+            )
+        })?;
+    }
+    Ok(())
 }

@@ -1,12 +1,10 @@
-//! Interprets the snapshots of a store for one cluster: which is a volume's latest, and which have expired.
+//! Interprets the snapshots of a store for one cluster: which is a volume's latest, and which states have expired.
 //!
 //! # Why
 //! - **A name doesn't identify a volume.** A snapshot belongs to the volume with its name and its data's origin. So the schedule of
 //!   an empty volume never expires the backups of the deleted one whose name it has.
 //! - **A cluster expires only its own series,** and prefers the series that it was restored from to all others. Those may be a test
 //!   restore's.
-//! - **A set expires as a whole,** when none of the volumes that were due at that instant keeps it. A volume with a daily schedule
-//!   keeps its days, also if it is saved every hour as a companion.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,9 +12,7 @@ use mill_fsm::Cluster;
 use mill_fsm::epoch::Writer;
 use mill_model::backup::{Snapshot, Subject};
 use mill_model::text::short_id;
-use mill_model::{Digest, ImageId, ProjectName, Timestamp, VolumeId};
-
-use super::schedule::schedule_of;
+use mill_model::{Digest, ImageId, Timestamp, VolumeId};
 
 /// The most recent backups of the state that are kept, whatever their times: those of a few deploys.
 const RECENT_STATES_KEPT: usize = 20;
@@ -27,10 +23,10 @@ const HOURLY_STATES_KEPT: usize = 48;
 const HOUR_MILLISECONDS: u64 = 60 * 60 * 1000;
 
 pub struct History<'a> {
-    cluster: &'a Cluster,
+    pub(super) cluster: &'a Cluster,
     /// The oldest first.
-    all: &'a [Snapshot],
-    by_volume: BTreeMap<VolumeId, Vec<&'a Snapshot>>,
+    pub(super) all: &'a [Snapshot],
+    pub(super) by_volume: BTreeMap<VolumeId, Vec<&'a Snapshot>>,
     /// The cluster's own series, then those that it was restored from.
     lineage: Vec<&'a str>,
 }
@@ -86,35 +82,6 @@ impl<'a> History<'a> {
         (set.len() == 1 + snapshot.volume()?.with.len()).then_some(set)
     }
 
-    /// Returns the snapshots of a project's volumes that are beyond their `keep`.
-    pub fn expired_volumes(&self, project: &ProjectName) -> Vec<String> {
-        let mut beyond: BTreeMap<&str, &Snapshot> = BTreeMap::new();
-        for (id, volume) in
-            self.cluster.volumes.iter().filter(|(id, it)| id.project == *project && !it.is_missing())
-        {
-            let Some(schedule) = schedule_of(self.cluster, id) else { continue };
-            let mut kept = 0;
-            for snapshot in self.of_name(id).rev() {
-                if !self.is_own(snapshot) || !belongs(snapshot, volume.data_id()) || is_companion(snapshot) {
-                    continue;
-                }
-                if kept >= schedule.keep.max(1) {
-                    beyond.insert(&snapshot.id, snapshot);
-                } else if self.set(snapshot).is_some() {
-                    kept += 1;
-                }
-            }
-        }
-        let is_free = |member: &Snapshot| {
-            beyond.contains_key(member.id.as_str()) || is_companion(member) && !self.is_last_copy(member)
-        };
-        let mut expired = BTreeSet::new();
-        for snapshot in beyond.values().filter(|snapshot| self.present_set(snapshot).all(is_free)) {
-            expired.extend(self.present_set(snapshot).map(|member| member.id.clone()));
-        }
-        expired.into_iter().collect()
-    }
-
     /// Returns the old snapshots of the state, and those of images that neither the cluster nor a remaining state needs.
     pub fn expired_states(&self) -> Vec<String> {
         let own = || self.all.iter().rev().filter(|snapshot| self.is_own(snapshot));
@@ -159,6 +126,11 @@ impl<'a> History<'a> {
         self.writer_of(snapshot).is_some_and(|writer| writer != Writer::Clone)
     }
 
+    /// Returns true for a snapshot of this cluster, or of one that it was restored from.
+    pub fn is_related(&self, snapshot: &Snapshot) -> bool {
+        self.kinship(snapshot) > 0
+    }
+
     /// Returns the newest backup which shows that this cluster is a clone, or was restored to an earlier state.
     pub fn of_original(&self) -> Option<&'a Snapshot> {
         self.all.iter().rfind(|snapshot| self.writer_of(snapshot) == Some(Writer::Original))
@@ -170,11 +142,14 @@ impl<'a> History<'a> {
         earlier.map(|snapshot| Timestamp(snapshot.at.0 + 1)).fold(now, Timestamp::max)
     }
 
-    fn of_name(&self, id: &VolumeId) -> impl DoubleEndedIterator<Item = &'a Snapshot> + use<'a, '_> {
+    pub(super) fn of_name(
+        &self,
+        id: &VolumeId,
+    ) -> impl DoubleEndedIterator<Item = &'a Snapshot> + use<'a, '_> {
         self.by_volume.get(id).into_iter().flatten().copied()
     }
 
-    fn present_set(&self, snapshot: &'a Snapshot) -> impl Iterator<Item = &'a Snapshot> {
+    pub(super) fn present_set(&self, snapshot: &'a Snapshot) -> impl Iterator<Item = &'a Snapshot> {
         let others = snapshot
             .volume()
             .into_iter()
@@ -188,17 +163,8 @@ impl<'a> History<'a> {
         [snapshot].into_iter().chain(members)
     }
 
-    /// Returns true for the newest snapshot of a volume, also of one that was deleted or has left its service.
-    fn is_last_copy(&self, snapshot: &Snapshot) -> bool {
-        let Some(volume) = snapshot.volume() else { return false };
-        let is_same = |other: &&Snapshot| {
-            self.is_own(other) && other.volume().is_some_and(|other| other.created_at == volume.created_at)
-        };
-        self.of_name(&volume.id).rfind(is_same).is_some_and(|newest| newest.id == snapshot.id)
-    }
-
     /// Highest for the cluster's own series, and 0 for a foreign one.
-    fn kinship(&self, snapshot: &Snapshot) -> usize {
+    pub(super) fn kinship(&self, snapshot: &Snapshot) -> usize {
         if self.writer_of(snapshot) == Some(Writer::Clone) {
             return 0;
         }
@@ -213,11 +179,7 @@ impl<'a> History<'a> {
 }
 
 /// Snapshots without a creation time belong to the volume that existed when they were saved.
-fn belongs(snapshot: &Snapshot, data: Timestamp) -> bool {
+pub(super) fn belongs(snapshot: &Snapshot, data: Timestamp) -> bool {
     let created_at = snapshot.volume().and_then(|saved| saved.created_at);
     created_at.map_or(snapshot.at >= data, |at| at == data)
-}
-
-fn is_companion(snapshot: &Snapshot) -> bool {
-    snapshot.volume().is_some_and(|volume| volume.is_companion)
 }

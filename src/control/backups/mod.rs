@@ -7,8 +7,11 @@ mod before_deploy;
 mod history;
 mod pauses;
 pub mod recovery;
+mod retention;
 mod schedule;
+mod secrets;
 pub mod verification;
+mod watch;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -26,6 +29,8 @@ pub use history::History;
 pub use pauses::{long_pause, pause_remedy};
 pub use schedule::{is_excluded, unprotected, unsaved_mounts};
 use schedule::{is_uncleaned, schedule_of};
+pub use secrets::secrets_of;
+pub use watch::interval_days;
 
 use crate::leader::DownNodes;
 
@@ -43,6 +48,10 @@ const PRUNE_GRACE: Duration = Duration::from_secs(23 * 60 * 60);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Trouble {
     Volume(VolumeId),
+    /// Its backup has become much smaller.
+    Shrunk(VolumeId),
+    /// It gets fewer backups than before, although none has failed.
+    Stopped(VolumeId),
     State,
     Images,
     Damage,
@@ -165,6 +174,14 @@ pub fn troubles(cluster: &Cluster, now: Timestamp, timings: &Timings) -> Vec<(Tr
     };
     let mut all: Vec<(Trouble, String)> = cluster.volumes.iter().filter_map(of_volume).collect();
     if let Some(BackupStore { state_backups, status, .. }) = cluster.writable_store() {
+        for id in cluster.backup_watches.keys().filter(|id| cluster.volumes.contains_key(*id)) {
+            all.extend(watch::shrunk(cluster, id).map(|text| (Trouble::Shrunk(id.clone()), text)));
+            if !all.iter().any(|(subject, _)| matches!(subject, Trouble::Volume(failed) if failed == id)) {
+                all.extend(
+                    watch::stopped(cluster, id, now, timings).map(|it| (Trouble::Stopped(id.clone()), it)),
+                );
+            }
+        }
         let state = state_backups.failure.as_ref().map(|it| format!("the cluster's state: {}", it.reason));
         all.extend(state.map(|text| (Trouble::State, text)));
         all.extend(status.saved.image_failure.clone().map(|text| (Trouble::Images, text)));

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use mill_fsm::Cluster;
 use mill_fsm::volume::Volume;
+use mill_model::retention::Tiers;
 use mill_model::schedule::NEVER;
 use mill_model::spec::NodeMount;
 use mill_model::{ContainerSpec, ProjectName, Timestamp, VolumeId};
@@ -21,6 +22,7 @@ pub(super) struct VolumeSchedule<'a> {
     pub(super) expression: &'a str,
     pub(super) time_zone: Option<&'a str>,
     pub(super) keep: u32,
+    pub(super) tiers: Tiers,
 }
 
 pub(super) fn schedule_of<'a>(cluster: &'a Cluster, id: &VolumeId) -> Option<VolumeSchedule<'a>> {
@@ -33,6 +35,7 @@ pub(super) fn schedule_of<'a>(cluster: &'a Cluster, id: &VolumeId) -> Option<Vol
             expression: &own.schedule,
             time_zone,
             keep: own.keep,
+            tiers: own.tiers,
         });
     }
     let volume = cluster.volumes.get(id).filter(|volume| needs_backup(volume))?;
@@ -40,14 +43,15 @@ pub(super) fn schedule_of<'a>(cluster: &'a Cluster, id: &VolumeId) -> Option<Vol
     let expression = default.backups.as_deref()?;
     let time_zone = default.time_zone.as_deref();
     if is_configured(cluster, id, volume) {
-        return Some(VolumeSchedule { expression, time_zone, keep: default.keep });
+        return Some(VolumeSchedule { expression, time_zone, keep: default.keep, tiers: default.tiers });
     }
     // The volume's former config may have kept more backups. Its data no longer changes, so one backup is enough.
-    volume.backups.last.is_none().then_some(VolumeSchedule { expression, time_zone, keep: u32::MAX })
+    let once = VolumeSchedule { expression, time_zone, keep: u32::MAX, tiers: Tiers::default() };
+    volume.backups.last.is_none().then_some(once)
 }
 
 /// Returns true if a service or task of the present config uses the volume.
-fn is_configured(cluster: &Cluster, id: &VolumeId, volume: &Volume) -> bool {
+pub(super) fn is_configured(cluster: &Cluster, id: &VolumeId, volume: &Volume) -> bool {
     let Some(project) = cluster.projects.get(&id.project) else { return false };
     let services = project.services.values().map(|service| &service.spec.container);
     let containers = services.chain(project.tasks.values().map(|task| &task.spec.container));

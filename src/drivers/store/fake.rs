@@ -56,7 +56,7 @@ impl Stores for FakeStores {
                         series: series.clone(),
                         subject,
                         at,
-                        bytes: Bytes(0),
+                        bytes: Bytes(size(&directory)),
                         written_by,
                     });
                 }
@@ -74,5 +74,15 @@ impl Stores for FakeStores {
             }
         };
         Ok(StoreAnswer { snapshots, ..StoreAnswer::default() })
+    }
+}
+
+fn size(path: &Path) -> u64 {
+    match fs::symlink_metadata(path) {
+        Ok(found) if found.is_dir() => {
+            fs::read_dir(path).into_iter().flatten().flatten().map(|entry| size(&entry.path())).sum()
+        }
+        Ok(found) => found.len(),
+        Err(_) => 0,
     }
 }

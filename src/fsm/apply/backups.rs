@@ -36,6 +36,9 @@ impl Cluster {
         }
         let is_same =
             before.zip(self.backup_store.as_ref()).is_some_and(|(old, new)| old.location == new.location);
+        if !is_same {
+            self.backup_watches.clear();
+        }
         for id in self.volumes.keys().cloned().collect::<Vec<_>>() {
             if let Some(volume) = self.volumes.get_mut(&id) {
                 let last = volume.backups.last.take().filter(|_| is_same);
@@ -46,7 +49,12 @@ impl Cluster {
     }
 
     pub(super) fn set_schedule(&mut self, schedule: StoreSchedule) -> ApplyResult {
-        self.backup_store.as_mut().ok_or(DataRefusal::NoStore)?.schedule = schedule;
+        let present = &mut self.backup_store.as_mut().ok_or(DataRefusal::NoStore)?.schedule;
+        let has_other_times = present.backups != schedule.backups;
+        *present = schedule;
+        if has_other_times {
+            self.forget_default_intervals();
+        }
         self.note_change_to_save();
         Ok(CommandOutput::Plain)
     }
@@ -116,7 +124,8 @@ impl Cluster {
         volume: Option<&VolumeId>,
         result: Result<SavedBackup, BackupFailure>,
     ) -> ApplyResult {
-        if volume.is_some() && result.is_ok() {
+        if let (Some(id), Ok(saved)) = (volume, &result) {
+            self.watch_backup(id, saved);
             self.note_change_to_save();
         }
         let status = match volume {

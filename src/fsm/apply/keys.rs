@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use mill_model::{ClusterKeyId, limits};
+use mill_model::{ClusterKeyId, Pin, limits};
 
 use crate::certificate::{ExternalKey, IssuedCertificate};
 use crate::cluster::Cluster;
@@ -38,6 +38,10 @@ impl Cluster {
             let versions = secret.versions.iter().map(|(number, version)| (*number, old(version))).collect();
             self.secrets.insert(id, Arc::new(Secret { versions, ..*secret }));
         }
+        for (pin, mut retained) in self.retained_secrets.clone() {
+            retained.version.has_old_key = true;
+            self.retained_secrets.insert(pin, retained);
+        }
         self.registries = std::mem::take(&mut self.registries)
             .into_iter()
             .map(|(host, login)| (host, crate::RegistryLogin { has_old_key: true, ..login }))
@@ -64,9 +68,8 @@ impl Cluster {
     }
 
     fn has_old_values(&self) -> bool {
-        let mut versions = self.secrets.values().flat_map(|secret| secret.versions.values());
         let mut issued = self.certificates.hosts.values().filter_map(|host| host.issued.as_ref());
-        versions.any(|version| version.has_old_key)
+        self.stored_versions().any(|(.., version)| version.has_old_key)
             || self.registries.values().any(|login| login.has_old_key)
             || issued.any(|issued| issued.has_old_key)
             || self.certificates.account_keys().any(|(_, key)| key.has_old_key)
@@ -76,19 +79,23 @@ impl Cluster {
             || self.receivers.values().any(|receiver| receiver.has_old_key)
     }
 
+    fn reseal_secret(&mut self, pin: &Pin, sealed: Vec<u8>) {
+        let present =
+            self.secrets.get_mut(&pin.secret).and_then(|it| Arc::make_mut(it).versions.get_mut(&pin.version));
+        let version = present.or_else(|| Some(&mut self.retained_secrets.get_mut(pin)?.version));
+        if let Some(version) = version.filter(|version| version.has_old_key) {
+            version.has_old_key = false;
+            if !sealed.is_empty() {
+                version.sealed = sealed.into();
+            }
+        }
+    }
+
     /// Values that were deleted or set anew since are passed over.
     pub(super) fn reseal_values(&mut self, new: ResealedValues) -> ApplyResult {
         self.check_cluster_key(Some(new.key))?;
         for (id, number, sealed) in new.secrets {
-            let Some(secret) = self.secrets.get(&id) else { continue };
-            let Some(old) = secret.versions.get(&number).filter(|version| version.has_old_key) else {
-                continue;
-            };
-            let sealed = if sealed.is_empty() { Arc::clone(&old.sealed) } else { sealed.into() };
-            let version = SecretVersion { sealed, has_old_key: false, ..old.clone() };
-            let versions = secret.versions.update(number, version);
-            let secret = Secret { versions, ..**secret };
-            self.secrets.insert(id, Arc::new(secret));
+            self.reseal_secret(&Pin { secret: id, version: number }, sealed);
         }
         for (host, sealed) in new.logins {
             if let Some(login) = self.registries.get_mut(&host).filter(|login| login.has_old_key) {

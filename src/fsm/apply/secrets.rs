@@ -31,12 +31,13 @@ impl Cluster {
             return Err(Rejected::TooManySecrets);
         }
         let mut secret = self.secrets.get(&id).map(|known| Secret::clone(known)).unwrap_or_default();
-        let version = secret.latest.saturating_add(1);
+        let version = self.next_secret_version(&id);
         secret.latest = version;
         let kept = SecretVersion { sealed: sealed.into(), at: self.time, by: by.clone(), has_old_key: false };
         secret.versions.insert(version, kept);
         self.secrets.insert(id.clone(), Arc::new(secret));
         self.prune_secrets();
+        self.make_room_for_secrets();
         if self.secrets_bytes() > limits::SECRETS_BYTES_MAX {
             return Err(Rejected::SecretsFull);
         }
@@ -63,7 +64,7 @@ impl Cluster {
             return Err(Rejected::SecretUsed { secret: id.clone(), users: users.into_iter().collect() });
         }
         let deleted = Secret { latest: known.latest, ..Secret::default() };
-        self.secrets.insert(id.clone(), Arc::new(deleted));
+        self.put_secret(id, deleted);
         self.prune_secrets();
         touched.secrets = true;
         self.record(EventKind::SecretDeleted { secret: id.clone(), by });
@@ -82,7 +83,7 @@ impl Cluster {
         if let Some(known) = known
             && id.scope.project().is_some_and(|project| self.has_deletions(project))
         {
-            self.secrets.insert(id.clone(), Arc::new(Secret { purged: Some(known.latest), ..known }));
+            self.put_secret(id, Secret { purged: Some(known.latest), ..known });
         }
         Ok(CommandOutput::Plain)
     }
@@ -129,13 +130,12 @@ impl Cluster {
             let versions = secret.versions.iter().filter(|(number, _)| kept(number));
             let versions = versions.map(|(number, version)| (*number, version.clone())).collect();
             let secret = Secret { versions, ..**secret };
-            self.secrets.insert(id, Arc::new(secret));
+            self.put_secret(&id, secret);
         }
     }
 
     pub(crate) fn secrets_bytes(&self) -> usize {
-        let versions = self.secrets.values().flat_map(|secret| secret.versions.values());
-        versions.map(|version| version.sealed.len()).sum()
+        self.stored_versions().map(|(.., version)| version.sealed.len()).sum()
     }
 }
 

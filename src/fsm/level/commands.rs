@@ -6,8 +6,8 @@ use mill_model::{AllocStatus, Failure, Issuer, Role, Roles, SettingsChange};
 
 use super::specs::{project_level, task_level};
 use super::{
-    ACCESS_RULES, ADOPTION_RECORDS, ADOPTIONS, APPLICATIONS, AUTO_UPDATES, AVAILABILITY, BACKUP_PAUSES,
-    BACKUP_SETS, BUILDERS, CERTIFICATE_SOURCES, CHOICES, CLEAN_TASKS, COMMITS, CONTAINER_IPV6,
+    ACCESS_RULES, ADOPTION_RECORDS, ADOPTIONS, APPLICATIONS, AUTO_UPDATES, AVAILABILITY, BACKUP_HISTORY,
+    BACKUP_PAUSES, BACKUP_SETS, BUILDERS, CERTIFICATE_SOURCES, CHOICES, CLEAN_TASKS, COMMITS, CONTAINER_IPV6,
     CONTAINER_NETWORK, DATA_ORIGINS, DELETIONS, DEPLOY_BACKUPS, DNS_PROVIDERS, DOCKER_LIFECYCLE,
     DOMAIN_OWNERSHIP, DOMAINS, GRANTS, HOST_OWNERS, JOIN_USES, KEPT_SECRETS, LINK_TARGETS, LOCAL_MOVES,
     LOG_RETENTION, LOST_TASKS, MAINTENANCE, MESH_KEYS, MIRROR_CHANGES, MIRRORS, MONITORING, NODE_TIMEOUT,
@@ -18,6 +18,7 @@ use super::{
     TRIALS, VOLUMES, highest,
 };
 use crate::alloc::StopReason;
+use crate::backup::StoreSchedule;
 use crate::command::Command;
 use crate::deploy::{DeployKind, StepReason};
 use crate::domain::DomainChange;
@@ -155,6 +156,10 @@ impl NewDeploy {
 impl DataCommand {
     fn level(&self) -> u32 {
         match self {
+            Self::DismissBackupProblems(_) | Self::EraseSecrets(_) | Self::ReviveSecrets(_) => BACKUP_HISTORY,
+            Self::ReportBackup { result: Ok(saved), .. } if saved.interval_days.is_some() => BACKUP_HISTORY,
+            Self::SetSchedule(schedule) if keeps_history(schedule) => BACKUP_HISTORY,
+            Self::SetStore(Some(store)) if keeps_history(&store.schedule) => BACKUP_HISTORY,
             Self::CancelBackup(_)
             | Self::StateSaved(_)
             | Self::StorePruned(_)
@@ -187,6 +192,10 @@ impl DataCommand {
             _ => TRANSFERS,
         }
     }
+}
+
+fn keeps_history(schedule: &StoreSchedule) -> bool {
+    !schedule.tiers.is_empty() || schedule.protected_days.is_some()
 }
 
 fn settings_level(change: &SettingsChange) -> u32 {

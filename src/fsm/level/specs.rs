@@ -7,11 +7,11 @@ use mill_model::spec::{MountAccess, NetworkOptions, OnFailure, Place, Probe, Pro
 use mill_model::{ContainerSpec, ProjectSpec, ServiceSpec, TaskSpec};
 
 use super::{
-    ACCESS_RULES, APPLICATIONS, AUTO_UPDATES, AVAILABILITY, BACKUP_SETS, BUILDERS, CONTAINER_NETWORK,
-    DISK_LIMITS, DOCKER_LIFECYCLE, DOCKER_OPTIONS, FORWARD_AUTH, GRANTS, HEALTH_ANSWERS, HOST_OPTIONS,
-    LEASES, MONITORED_UPDATES, MOUNT_ACCESS, NEW_PRIVILEGES, PREVIEW_PRIORITY, PROXIES, REMOTE_VOLUMES,
-    REPLICA_DATA, ROUTES, RUN_ACTIONS, SERVICE_ADDRESSES, SHARED_VOLUMES, SHM_SIZES, STANDBYS, TASK_INPUT,
-    TRANSFERS, TRIALS, VOLUMES, highest,
+    ACCESS_RULES, APPLICATIONS, AUTO_UPDATES, AVAILABILITY, BACKUP_HISTORY, BACKUP_SETS, BUILDERS,
+    CONTAINER_NETWORK, DISK_LIMITS, DOCKER_LIFECYCLE, DOCKER_OPTIONS, FORWARD_AUTH, GRANTS, HEALTH_ANSWERS,
+    HOST_OPTIONS, LEASES, MONITORED_UPDATES, MOUNT_ACCESS, NEW_PRIVILEGES, PREVIEW_PRIORITY, PROXIES,
+    REMOTE_VOLUMES, REPLICA_DATA, ROUTES, RUN_ACTIONS, SERVICE_ADDRESSES, SHARED_VOLUMES, SHM_SIZES,
+    STANDBYS, TASK_INPUT, TRANSFERS, TRIALS, VOLUMES, highest,
 };
 use crate::wire::options::further;
 
@@ -36,6 +36,7 @@ pub(super) fn project_level(project: &ProjectSpec) -> u32 {
         (MOUNT_ACCESS, any_container(has_mount_access)),
         (CONTAINER_NETWORK, any_container(has_network_options)),
         (BACKUP_SETS, any_service(|spec| spec.backups.iter().any(|policy| policy.all_volumes))),
+        (BACKUP_HISTORY, any_service(|spec| spec.backups.iter().any(|policy| !policy.tiers.is_empty()))),
         (BACKUP_SETS, any_container(has_named_directory)),
         (CONTAINER_NETWORK, any_service(has_new_published_port)),
         (DOCKER_LIFECYCLE, any_container(has_lifecycle_options)),

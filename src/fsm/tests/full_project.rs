@@ -275,6 +275,7 @@ fn backup() -> mill_model::spec::BackupPolicy {
         before: Some("dump".to_owned()),
         pause: true,
         all_volumes: true,
+        tiers: mill_model::retention::Tiers { hourly: 1, daily: 2, weekly: 3, monthly: 4 },
     }
 }
 

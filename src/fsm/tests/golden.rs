@@ -314,7 +314,7 @@ fn transfers_data(author: &mut Author) {
         DataCommand::SetStore(Some(Box::new(store))),
         DataCommand::ReportBackup {
             volume: Some(volume.clone()),
-            result: Ok(SavedBackup { id: backup, begun_at: at, bytes, pause }),
+            result: Ok(SavedBackup { id: backup, begun_at: at, bytes, pause, interval_days: None }),
         },
         DataCommand::ReportBackup { volume: None, result: Err(failure) },
         DataCommand::CancelBackup(volume.clone()),

@@ -1,14 +1,16 @@
 //! Encodes and decodes the backup store and the outcomes of backups.
 
-use mill_model::Bytes;
+use mill_model::retention::Tiers;
+use mill_model::{Bytes, VolumeId};
 use mill_protos::v1 as pb;
 
 use super::Wire;
-use super::read::{Malformed, each, text, time};
+use super::read::{Malformed, each, required, text, time};
 use crate::backup::{
     BackupFailure, BackupPause, BackupStatus, BackupStore, FailedVerification, SavedBackup, StateSaved,
     StorePruned, StoreSchedule, StoreStatus, StoreVerified,
 };
+use crate::backup_watch::{BackupWatch, Shrink};
 
 impl Wire for BackupStore {
     type Message = pb::BackupStore;
@@ -50,14 +52,67 @@ impl Wire for StoreSchedule {
     type Message = pb::StoreSchedule;
 
     fn wire(&self) -> pb::StoreSchedule {
-        let Self { backups, verification, time_zone, keep, set_at } = self.clone();
-        pb::StoreSchedule { backups, verification, time_zone, keep, set_at_ms: set_at.0 }
+        let Self { backups, verification, time_zone, keep, tiers, protected_days, set_at } = self.clone();
+        let tiers = tiers.wire();
+        pb::StoreSchedule {
+            backups,
+            verification,
+            time_zone,
+            keep,
+            tiers,
+            protected_days,
+            set_at_ms: set_at.0,
+        }
     }
 }
 
 pub(super) fn schedule(message: pb::StoreSchedule) -> StoreSchedule {
-    let pb::StoreSchedule { backups, verification, time_zone, keep, set_at_ms } = message;
-    StoreSchedule { backups, verification, time_zone, keep, set_at: time(set_at_ms) }
+    StoreSchedule {
+        backups: message.backups,
+        verification: message.verification,
+        time_zone: message.time_zone,
+        keep: message.keep,
+        tiers: read_tiers(message.tiers),
+        protected_days: message.protected_days,
+        set_at: time(message.set_at_ms),
+    }
+}
+
+impl Wire for Tiers {
+    /// `None` while it is empty: binaries below level 29 don't know the message.
+    type Message = Option<pb::Tiers>;
+
+    fn wire(&self) -> Option<pb::Tiers> {
+        let Self { hourly, daily, weekly, monthly } = *self;
+        (!self.is_empty()).then_some(pb::Tiers { hourly, daily, weekly, monthly })
+    }
+}
+
+pub(super) fn read_tiers(message: Option<pb::Tiers>) -> Tiers {
+    let pb::Tiers { hourly, daily, weekly, monthly } = message.unwrap_or_default();
+    Tiers { hourly, daily, weekly, monthly }
+}
+
+pub(super) fn watch_to_message((id, watch): (&VolumeId, &BackupWatch)) -> pb::BackupWatch {
+    let shrink = |it: &Shrink| pb::BackupShrink { good: Some(it.good.wire()), bytes: it.bytes.0 };
+    pb::BackupWatch {
+        volume: id.to_string(),
+        last: Some(watch.last.wire()),
+        interval_days: watch.interval_days,
+        shrinks: watch.shrinks.iter().map(shrink).collect(),
+    }
+}
+
+pub(super) fn watch(message: pb::BackupWatch) -> Result<(VolumeId, BackupWatch), Malformed> {
+    let shrink = |it: pb::BackupShrink| {
+        Ok(Shrink { good: saved(required(it.good, "backup")?), bytes: Bytes(it.bytes) })
+    };
+    let watch = BackupWatch {
+        last: saved(required(message.last, "backup")?),
+        interval_days: message.interval_days,
+        shrinks: each(message.shrinks, shrink)?,
+    };
+    Ok((text(&message.volume, "volume")?, watch))
 }
 
 impl Wire for StoreStatus {
@@ -159,14 +214,26 @@ impl Wire for SavedBackup {
         let pause = self
             .pause
             .map(|it| pb::BackupPause { duration_ms: it.milliseconds, copied_files: it.copied_files });
-        pb::SavedBackup { id: self.id.clone(), begun_at_ms: self.begun_at.0, bytes: self.bytes.0, pause }
+        pb::SavedBackup {
+            id: self.id.clone(),
+            begun_at_ms: self.begun_at.0,
+            bytes: self.bytes.0,
+            pause,
+            interval_days: self.interval_days,
+        }
     }
 }
 
 pub(super) fn saved(message: pb::SavedBackup) -> SavedBackup {
     let pause =
         message.pause.map(|it| BackupPause { milliseconds: it.duration_ms, copied_files: it.copied_files });
-    SavedBackup { id: message.id, begun_at: time(message.begun_at_ms), bytes: Bytes(message.bytes), pause }
+    SavedBackup {
+        id: message.id,
+        begun_at: time(message.begun_at_ms),
+        bytes: Bytes(message.bytes),
+        pause,
+        interval_days: message.interval_days,
+    }
 }
 
 impl Wire for BackupFailure {

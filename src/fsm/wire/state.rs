@@ -21,13 +21,6 @@ use crate::cluster::{Cluster, Runnable};
 use crate::project::Project;
 
 pub(crate) fn to_snapshot(cluster: &Cluster) -> pb::Snapshot {
-    let runnable = |(hash, runnable): (&mill_model::SpecHash, &Runnable)| pb::Runnable {
-        hash: hash.0.to_vec(),
-        kind: Some(match runnable {
-            Runnable::Service(spec) => pb::runnable::Kind::Service(spec.wire()),
-            Runnable::Task(spec) => pb::runnable::Kind::Task(spec.wire()),
-        }),
-    };
     pb::Snapshot {
         level: cluster.level,
         cluster_id: cluster.id.clone(),
@@ -39,7 +32,7 @@ pub(crate) fn to_snapshot(cluster: &Cluster) -> pb::Snapshot {
         allocs: cluster.allocs.values().map(|alloc| alloc.wire()).collect(),
         deploys: cluster.deploys.values().map(|deploy| deploy.wire()).collect(),
         events: cluster.events.iter().map(Wire::wire).collect(),
-        runnables: cluster.runnables.iter().map(runnable).collect(),
+        runnables: cluster.runnables.iter().map(runnable_to_message).collect(),
         ca_certificate: cluster.ca_certificate.clone(),
         secrets: cluster.secrets.iter().map(secret::to_message).collect(),
         access: Some(access::wire(cluster)),
@@ -50,11 +43,7 @@ pub(crate) fn to_snapshot(cluster: &Cluster) -> pb::Snapshot {
         keys: keys::to_message(&cluster.keys),
         older_cas: cluster.retiring_cas.iter().skip(1).map(Wire::wire).collect(),
         addresses: cluster.addresses.iter().map(service_address).collect(),
-        former_addresses: cluster
-            .former_addresses
-            .iter()
-            .map(|(service, address)| service_address((service, address)))
-            .collect(),
+        former_addresses: cluster.former_addresses.iter().map(|it| service_address((&it.0, &it.1))).collect(),
         images: cluster.images.iter().map(image::to_message).collect(),
         volumes: cluster.volumes.iter().map(volume::to_message).collect(),
         transfers: cluster.transfers.values().map(Wire::wire).collect(),
@@ -80,6 +69,8 @@ pub(crate) fn to_snapshot(cluster: &Cluster) -> pb::Snapshot {
         storage: cluster.storage.values().map(|storage| storage.wire()).collect(),
         shipping: cluster.shipping.as_ref().map(Wire::wire),
         backup_store: cluster.backup_store.as_ref().map(Wire::wire),
+        backup_watches: cluster.backup_watches.iter().map(super::backup::watch_to_message).collect(),
+        retained_secrets: cluster.retained_secrets.iter().map(secret::retained_to_message).collect(),
         registry_copies: cluster.registry_copies.iter().map(image::copies_to_message).collect(),
         domains: cluster.domains.iter().map(super::domain::to_message).collect(),
         timeline: super::timeline::to_message(&cluster.timeline),
@@ -89,6 +80,16 @@ pub(crate) fn to_snapshot(cluster: &Cluster) -> pb::Snapshot {
         certificates: certificate::to_message(&cluster.certificates),
         settings: rebalance::settings_to_message(&cluster.settings),
         rebalance: cluster.rebalance.as_ref().map(Wire::wire),
+    }
+}
+
+fn runnable_to_message((hash, runnable): (&mill_model::SpecHash, &Runnable)) -> pb::Runnable {
+    pb::Runnable {
+        hash: hash.0.to_vec(),
+        kind: Some(match runnable {
+            Runnable::Service(spec) => pb::runnable::Kind::Service(spec.wire()),
+            Runnable::Task(spec) => pb::runnable::Kind::Task(spec.wire()),
+        }),
     }
 }
 
@@ -144,6 +145,8 @@ pub(crate) fn from_snapshot(message: pb::Snapshot) -> Result<Cluster, Malformed>
         storage: each(message.storage, super::storage::read)?.into(),
         shipping: message.shipping.map(super::shipping::read),
         backup_store: message.backup_store.map(super::backup::store).transpose()?,
+        backup_watches: each(message.backup_watches, super::backup::watch)?.into(),
+        retained_secrets: each(message.retained_secrets, secret::read_retained)?.into(),
         recovery: super::recovery::read(message.recovery.unwrap_or_default())?,
         registry_copies: each(message.registry_copies, image::read_copies)?.into_iter().collect(),
         domains: each(message.domains, super::domain::read)?.into(),
@@ -157,13 +160,17 @@ pub(crate) fn from_snapshot(message: pb::Snapshot) -> Result<Cluster, Malformed>
         ..Cluster::default()
     };
     access::read(required(message.access, "access")?, &mut cluster)?;
+    add_allocs(&mut cluster, allocs);
+    Ok(cluster)
+}
+
+fn add_allocs(cluster: &mut Cluster, allocs: Vec<Alloc>) {
     for alloc in allocs {
         if let Some(node) = cluster.nodes.get_mut(&alloc.node).filter(|_| alloc.is_live()) {
             node.reserved = node.reserved.plus(alloc.resources);
         }
         cluster.put_alloc(alloc);
     }
-    Ok(cluster)
 }
 
 fn runnable(message: pb::Runnable) -> Result<(mill_model::SpecHash, Runnable), Malformed> {

@@ -41,6 +41,9 @@ impl Wire for DataCommand {
                 Kind::ForgetDeletion(pb::ForgetDeletion { volume: id.to_string(), at_ms: at.0 })
             }
             Self::RestoreSecrets(project) => Kind::RestoreSecrets(project.to_string()),
+            Self::DismissBackupProblems(id) => Kind::DismissBackupProblems(id.to_string()),
+            Self::EraseSecrets(pins) => Kind::EraseSecrets(super::secret::pins_to_message(pins)),
+            Self::ReviveSecrets(pins) => Kind::ReviveSecrets(super::secret::pins_to_message(pins)),
             Self::AssignVolume(id, place) => Kind::AssignVolume(pb::AssignVolume {
                 volume: id.to_string(),
                 service: place.service.to_string(),
@@ -91,6 +94,9 @@ pub(super) fn command(message: pb::DataCommand) -> Result<DataCommand, Malformed
             DataCommand::ForgetDeletion(text(&message.volume, "volume")?, time(message.at_ms))
         }
         Kind::RestoreSecrets(project) => DataCommand::RestoreSecrets(text(&project, "project name")?),
+        Kind::DismissBackupProblems(id) => DataCommand::DismissBackupProblems(text(&id, "volume")?),
+        Kind::EraseSecrets(message) => DataCommand::EraseSecrets(super::secret::read_pins(message)?),
+        Kind::ReviveSecrets(message) => DataCommand::ReviveSecrets(super::secret::read_pins(message)?),
         Kind::AssignVolume(pb::AssignVolume { volume, service, slot, path }) => DataCommand::AssignVolume(
             text(&volume, "volume")?,
             ReplicaPath { service: text(&service, "service name")?, slot, path },

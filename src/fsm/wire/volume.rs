@@ -149,18 +149,29 @@ impl Wire for BackupPolicy {
     type Message = pb::BackupPolicy;
 
     fn wire(&self) -> pb::BackupPolicy {
-        let Self { volume, schedule, time_zone, keep, before, pause, all_volumes } = self.clone();
-        pb::BackupPolicy { volume: volume.to_string(), schedule, time_zone, keep, before, pause, all_volumes }
+        let Self { volume, schedule, time_zone, keep, tiers, before, pause, all_volumes } = self.clone();
+        let tiers = tiers.wire();
+        pb::BackupPolicy {
+            volume: volume.to_string(),
+            schedule,
+            time_zone,
+            keep,
+            tiers,
+            before,
+            pause,
+            all_volumes,
+        }
     }
 }
 
 pub(super) fn read_policy(message: pb::BackupPolicy) -> Result<BackupPolicy, Malformed> {
-    let pb::BackupPolicy { volume, schedule, time_zone, keep, before, pause, all_volumes } = message;
+    let pb::BackupPolicy { volume, schedule, time_zone, keep, tiers, before, pause, all_volumes } = message;
     Ok(BackupPolicy {
         volume: text(&volume, "volume")?,
         schedule,
         time_zone,
         keep,
+        tiers: backup::read_tiers(tiers),
         before,
         pause,
         all_volumes,

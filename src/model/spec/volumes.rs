@@ -9,6 +9,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::{ContainerSpec, Place, ProjectSpec, ServiceSpec, is_default};
 use crate::names::{NodeName, VolumeName, WorkloadName};
 use crate::resources::Bytes;
+use crate::retention::Tiers;
 use crate::time::human;
 
 /// A directory of a container that isn't its image's.
@@ -86,6 +87,9 @@ pub struct BackupPolicy {
     pub time_zone: Option<String>,
     /// Number of backups that are kept, the newest ones.
     pub keep: u32,
+    /// Older scheduled backups that are kept too.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub tiers: Tiers,
     /// A command for `/bin/sh` that runs in the container first.
     #[serde(default, skip_serializing_if = "is_default")]
     pub before: Option<String>,

@@ -124,6 +124,7 @@ impl Scene {
             with: ["wal".parse().unwrap()].into(),
             is_companion: true,
             replica: None,
+            record: None,
         };
         SaveSource {
             directory: self.volume.path().into(),
@@ -245,8 +246,17 @@ fn subjects_are_stored_as_paths_tags_and_descriptions() {
     let digest: mill_model::Digest = format!("sha256:{}", "a".repeat(64)).parse().unwrap();
     let Subject::Volume(named) = scene.source(None).subject else { panic!("it isn't a volume") };
     let replica = Some(ReplicaPath { service: "db".parse().unwrap(), slot: 2, path: "/a, b".to_owned() });
+    let record = Some(mill_model::backup::BackupRecord {
+        is_scheduled: true,
+        keep: 14,
+        kept_until: Timestamp(9),
+        secrets: [mill_model::Pin { secret: "shop/db.key".parse().unwrap(), version: 3 }].into(),
+        used_volumes: ["data".parse().unwrap()].into(),
+        unused_volumes: ["old".parse().unwrap()].into(),
+    });
     let subjects = [
         Subject::Volume(named.clone()),
+        Subject::Volume(SavedVolume { record, ..named.clone() }),
         Subject::Volume(SavedVolume { replica, ..named }),
         Subject::State { images: [digest.clone()].into() },
         Subject::Image {

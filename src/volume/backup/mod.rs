@@ -8,7 +8,7 @@ mod schedule;
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use mill_control::backups::is_wanted;
+use mill_control::backups::{interval_days, is_wanted};
 use mill_fsm::backup::{BackupFailure, SavedBackup};
 use mill_fsm::{Cluster, Command, DataCommand};
 use mill_model::{ContainerName, Phase, Timestamp, VolumeId, Workload};
@@ -112,7 +112,7 @@ impl Procedure for Backup {
                 self.state = Attempt::begin(context, &self.id).map_or(State::Scheduled, State::Running);
             }
             State::Running(attempt) if matches!(attempt.step, Step::AwaitState) => {
-                self.state = State::Reporting(attempt.success_reports());
+                self.state = State::Reporting(attempt.success_reports(context.cluster));
             }
             State::Running(attempt) => attempt.finish(context, reply)?,
             State::Reporting(reports) => _ = reports.pop_front(),
@@ -214,13 +214,14 @@ impl Attempt {
     }
 
     /// The wanted volumes come last, because the activity is cancelled as soon as none of its volumes has a backup to come.
-    fn success_reports(&self) -> VecDeque<Command> {
+    fn success_reports(&self, cluster: &Cluster) -> VecDeque<Command> {
         let (wanted, companions): (Vec<_>, Vec<_>) =
             self.saved.iter().partition(|(id, _)| self.wanted.contains(id));
-        let saved = companions.into_iter().chain(wanted);
-        saved
-            .map(|(id, saved)| report(id, Ok(SavedBackup { begun_at: self.begun_at, ..saved.clone() })))
-            .collect()
+        let report = |(id, saved): (&VolumeId, &SavedBackup)| {
+            let interval_days = interval_days(cluster, id, self.begun_at);
+            report(id, Ok(SavedBackup { begun_at: self.begun_at, interval_days, ..saved.clone() }))
+        };
+        companions.into_iter().chain(wanted).map(report).collect()
     }
 
     fn failure_reports(&self, context: &Context<'_>, error: &OperationError) -> VecDeque<Command> {

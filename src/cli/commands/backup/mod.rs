@@ -1,5 +1,6 @@
 //! Implements the `mill backup` command.
 
+mod dismiss;
 mod now;
 mod recovery;
 mod restore;
@@ -67,6 +68,7 @@ enum BackupCommand {
     #[command(alias = "ls")]
     List(backups::ListArgs),
     Verify(backups::VerifyArgs),
+    Dismiss(dismiss::DismissArgs),
 }
 
 #[derive(Debug, Args)]
@@ -106,6 +108,7 @@ struct BackupFile {
 impl BackupArgs {
     pub(crate) const fn reach(&self) -> &ConnectionArgs {
         match &self.command {
+            BackupCommand::Dismiss(args) => &args.reach,
             BackupCommand::Create(args) => &args.reach,
             BackupCommand::Restore(args) => &args.reach,
             BackupCommand::Store(args) => args.reach(),
@@ -127,6 +130,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &BackupA
         BackupCommand::Schedule(args) => schedule::run(ui, &api?, args).await,
         BackupCommand::List(args) => backups::list(ui, &api?, invocation, args).await,
         BackupCommand::Verify(args) => backups::verify(ui, &api?, invocation, args).await,
+        BackupCommand::Dismiss(args) => dismiss::run(ui, &api?, invocation, args).await,
     }
 }
 

@@ -4,6 +4,7 @@ use clap::Args;
 use jiff::tz::TimeZone;
 use mill_api::Api;
 use mill_api::backups::{NIGHTLY, SET_SCHEDULE, STORE, ScheduleChange, Store, StoreSchedule, WEEKLY};
+use mill_model::retention::Tiers;
 use mill_model::schedule::{NEVER, time_zone};
 
 use crate::connection::ConnectionArgs;
@@ -24,6 +25,26 @@ pub(super) struct ScheduleArgs {
     #[arg(long, value_name = "NUMBER")]
     keep: Option<u32>,
 
+    /// Also keep the first scheduled backup of this many hours
+    #[arg(long, value_name = "NUMBER")]
+    keep_hourly: Option<u32>,
+
+    /// Also keep the first scheduled backup of this many days
+    #[arg(long, value_name = "NUMBER")]
+    keep_daily: Option<u32>,
+
+    /// Also keep the first scheduled backup of this many weeks
+    #[arg(long, value_name = "NUMBER")]
+    keep_weekly: Option<u32>,
+
+    /// Also keep the first scheduled backup of this many months
+    #[arg(long, value_name = "NUMBER")]
+    keep_monthly: Option<u32>,
+
+    /// Keep each day's first backup of every volume for this many days, whatever its config says (14 for a new store)
+    #[arg(long, value_name = "DAYS")]
+    protect_days: Option<u32>,
+
     /// Schedule for verifying the latest backups: `weekly` (Sundays at 05:00), `never`, or a cron expression
     #[arg(long, value_name = "SCHEDULE")]
     verify: Option<String>,
@@ -36,11 +57,26 @@ pub(super) struct ScheduleArgs {
     pub(super) reach: ConnectionArgs,
 }
 
+impl ScheduleArgs {
+    /// `None` if they stay as they are.
+    fn tiers(&self, present: Tiers) -> Option<Tiers> {
+        let tiers = Tiers {
+            hourly: self.keep_hourly.unwrap_or(present.hourly),
+            daily: self.keep_daily.unwrap_or(present.daily),
+            weekly: self.keep_weekly.unwrap_or(present.weekly),
+            monthly: self.keep_monthly.unwrap_or(present.monthly),
+        };
+        (tiers != present).then_some(tiers)
+    }
+}
+
 pub(super) async fn run(ui: &mut Ui<'_>, api: &Api, args: &ScheduleArgs) -> Result<(), CliError> {
     let mut store = api.call(STORE, &(), &()).await?;
     let mut change = ScheduleChange {
         backups: args.schedule.as_deref().map(expression),
         keep: args.keep,
+        tiers: args.tiers(store.schedule.as_ref().map(|schedule| schedule.tiers).unwrap_or_default()),
+        protected_days: args.protect_days,
         verification: args.verify.as_deref().map(expression),
         time_zone: args.time_zone.clone(),
     };
@@ -87,12 +123,17 @@ pub(super) async fn offer(
 }
 
 pub(super) fn render(schedule: &StoreSchedule) -> String {
-    let StoreSchedule { backups, keep, verification, time_zone } = schedule;
-    let volumes = if backups == NEVER {
+    let StoreSchedule { backups, keep, tiers, protected_days, verification, time_zone } = schedule;
+    let mut volumes = if backups == NEVER {
         "volumes: no default schedule; `mill backup schedule nightly` adds one\n".to_owned()
     } else {
-        format!("volumes: \"{backups}\" ({time_zone}), keeping {keep}, unless their config has a schedule\n")
+        format!(
+            "volumes: \"{backups}\" ({time_zone}), keeping {keep}{tiers}, unless their config has a schedule\n"
+        )
     };
+    if let Some(days) = protected_days.filter(|days| *days > 0) {
+        volumes = format!("{volumes}protect: each day's first backup, for {days} days\n");
+    }
     if verification == NEVER {
         format!("{volumes}verify:  never; `mill backup schedule --verify weekly` changes that\n")
     } else {

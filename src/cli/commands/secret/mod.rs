@@ -44,6 +44,7 @@ enum What {
     Roll(RollArgs),
     #[command(alias = "rm", alias = "remove")]
     Delete(DeleteArgs),
+    Erase(EraseArgs),
 }
 
 /// Create or update a secret
@@ -128,9 +129,27 @@ struct RollArgs {
 /// Delete an unused secret
 ///
 /// Remove the secret from the config and deploy first. Versions used only by earlier deploys are deleted too, so you
-/// can no longer roll back to those deploys.
+/// can no longer roll back to those deploys. A version stays hidden while a backup from its time exists, and returns with
+/// a restore of the project.
 #[derive(Debug, Args)]
 struct DeleteArgs {
+    #[command(flatten)]
+    which: WhichArgs,
+
+    /// Skip the confirmation prompt
+    #[arg(short, long)]
+    yes: bool,
+
+    #[command(flatten)]
+    reach: ConnectionArgs,
+}
+
+/// Erase the versions of a secret that are kept only for backups
+///
+/// Needs an admin. The data in those backups may be unreadable afterwards. Backups of the cluster state still have the
+/// values until they expire.
+#[derive(Debug, Args)]
+struct EraseArgs {
     #[command(flatten)]
     which: WhichArgs,
 
@@ -151,6 +170,7 @@ impl SecretArgs {
             What::History(args) => &args.reach,
             What::Roll(args) => &args.reach,
             What::Delete(args) => &args.reach,
+            What::Erase(args) => &args.reach,
         }
     }
 }
@@ -173,6 +193,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &SecretA
             roll(ui, api, &secret, args.detach).await
         }
         What::Delete(args) => delete(ui, api, invocation, args).await,
+        What::Erase(args) => erase(ui, api, invocation, args).await,
     }
 }
 
@@ -210,7 +231,12 @@ async fn set(ui: &mut Ui<'_>, api: &Api, invocation: &Invocation, args: &SetArgs
 }
 
 async fn get(ui: &mut Ui<'_>, api: &Api, invocation: &Invocation, args: &GetArgs) -> Result<(), CliError> {
-    let secret = args.which.known(invocation, &api.secrets().await?)?;
+    let secrets = api.secrets().await?;
+    // A version of a deleted secret may be kept for a backup.
+    let secret = match args.number {
+        Some(_) => args.which.to_set(invocation, &secrets)?,
+        None => args.which.known(invocation, &secrets)?,
+    };
     let value = api.secret_value(&secret, args.number).await?;
     if ui.json {
         return ui.answer(&value, |_, _| String::new());
@@ -243,6 +269,21 @@ async fn delete(
     ui.confirm(&format!("Delete all versions of the secret {secret}?"), args.yes)?;
     let deleted = api.delete_secret(&secret).await?;
     ui.answer(&deleted, |deleted, _| format!("deleted {}\n", deleted.secret))
+}
+
+async fn erase(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    invocation: &Invocation,
+    args: &EraseArgs,
+) -> Result<(), CliError> {
+    let secret = args.which.to_set(invocation, &api.secrets().await?)?;
+    crate::ui::target_line::announce(ui, secret.scope.project())?;
+    ui.confirm(&format!("Erase the versions of {secret} that backups may need?"), args.yes)?;
+    let erased = api.erase_secret(&secret).await?;
+    ui.answer(&erased, |erased, _| {
+        format!("erased {} of {secret}\n", crate::ui::count(erased.versions.len(), "version"))
+    })
 }
 
 async fn roll(

@@ -15,7 +15,7 @@ use crate::invocation::Invocation;
 use crate::name_args::{VolumeOrAll, VolumeSelection};
 use crate::ui::Ui;
 use crate::volumes::backups::stored;
-use crate::volumes::transfer::finish;
+use crate::volumes::transfer::{finish, say_secrets};
 
 /// Restore a volume from a backup
 ///
@@ -128,5 +128,6 @@ pub(super) async fn restore(
     request.backup = Some(backup.clone());
     let begun = api.call(BEGIN, id, &request).await?;
     ui.say(&format!("reading {source} on {}", begun.to))?;
+    say_secrets(ui, &begun.secrets)?;
     finish(ui, api, id, begun).await
 }

@@ -17,20 +17,21 @@ use crate::backups::{
     History, due, long_pause, prune_grace, set_of, state_due, troubles, unprotected, verification,
 };
 
-fn id(name: &str) -> VolumeId {
+pub(super) fn id(name: &str) -> VolumeId {
     format!("shop/{name}").parse().unwrap()
 }
 
-const fn hour(hour: u64) -> Timestamp {
+pub(super) const fn hour(hour: u64) -> Timestamp {
     Timestamp(hour * 3_600_000)
 }
 
-fn nightly(volume: &str, keep: u32) -> BackupPolicy {
+pub(super) fn nightly(volume: &str, keep: u32) -> BackupPolicy {
     BackupPolicy {
         volume: id(volume).name,
         schedule: "0 3 * * *".to_owned(),
         time_zone: None,
         keep,
+        tiers: Default::default(),
         before: None,
         pause: true,
         all_volumes: true,
@@ -53,7 +54,7 @@ fn set_store(world: &mut World) {
 }
 
 /// One service writes to `x` and `y`.
-fn with_policies(backups: Vec<BackupPolicy>) -> World {
+pub(super) fn with_policies(backups: Vec<BackupPolicy>) -> World {
     let mut world = three_nodes();
     deploy(&mut world, vec![ServiceSpec { backups, ..mounting("a", &["x", "y"], false) }]);
     set_store(&mut world);
@@ -72,12 +73,20 @@ fn snapshot(series: &str, at: u64, name: &str, subject: Subject) -> Snapshot {
 }
 
 /// A backup of the volume that has this name now.
-fn saved(world: &World, name: &str) -> SavedVolume {
+pub(super) fn saved(world: &World, name: &str) -> SavedVolume {
     let created_at = Some(world.cluster.volumes[&id(name)].created_at);
-    SavedVolume { id: id(name), size: None, created_at, with: [].into(), replica: None, is_companion: false }
+    SavedVolume {
+        id: id(name),
+        size: None,
+        created_at,
+        with: [].into(),
+        replica: None,
+        is_companion: false,
+        record: None,
+    }
 }
 
-fn of_volume(series: &str, at: u64, volume: SavedVolume) -> Snapshot {
+pub(super) fn of_volume(series: &str, at: u64, volume: SavedVolume) -> Snapshot {
     snapshot(series, at, &volume.id.name.to_string(), Subject::Volume(volume))
 }
 
@@ -110,7 +119,13 @@ fn backup_is_due_by_its_last_success_and_reported_when_it_fails_or_is_late() {
     assert_eq!(look(&world, 4), (Some(hour(4).after(timings.backup_retry)), "shop/x: disk full".to_owned()));
     report(
         &mut world,
-        Ok(SavedBackup { id: "ab".to_owned(), begun_at: hour(80), bytes: Bytes(1), pause: None }),
+        Ok(SavedBackup {
+            id: "ab".to_owned(),
+            begun_at: hour(80),
+            bytes: Bytes(1),
+            pause: None,
+            interval_days: None,
+        }),
     );
     assert_eq!(look(&world, 80), (Some(hour(99)), String::new()));
 }
@@ -136,7 +151,7 @@ fn default_schedule_covers_the_volumes_whose_config_has_none() {
         assert_eq!([next("x"), next("y")], [Some(hour(2)), due_of_y]);
         assert_eq!(set_of(cluster, &id("x")).len(), saved_with_x);
         let all = [1, 2].map(|at| of_volume("own", at, saved(&world, "x")));
-        assert_eq!(History::new(cluster, &all).expired_volumes(&id("x").project), ["x1"]);
+        assert_eq!(History::new(cluster, &all).expired_volumes(&id("x").project, hour(999)), ["x1"]);
     }
 }
 
@@ -146,7 +161,13 @@ fn default_schedule_saves_the_volume_of_an_undeployed_project_once_and_expires_n
     let schedule =
         StoreSchedule { backups: Some("0 2 * * *".to_owned()), keep: 1, ..StoreSchedule::default() };
     world.apply(DataCommand::SetSchedule(schedule).into()).unwrap();
-    let last = SavedBackup { id: "ab".to_owned(), begun_at: hour(1), bytes: Bytes(1), pause: None };
+    let last = SavedBackup {
+        id: "ab".to_owned(),
+        begun_at: hour(1),
+        bytes: Bytes(1),
+        pause: None,
+        interval_days: None,
+    };
     world.apply(DataCommand::ReportBackup { volume: Some(id("x")), result: Ok(last) }.into()).unwrap();
     world.begin(&project("shop", vec![], vec![]), DeployKind::Undeploy);
     world.settle("shop/a");
@@ -155,14 +176,20 @@ fn default_schedule_saves_the_volume_of_an_undeployed_project_once_and_expires_n
     assert_eq!([next("x"), next("y")], [None, Some(hour(2))]);
     let all =
         [(1, "x"), (2, "x"), (3, "y"), (4, "y")].map(|(at, name)| of_volume("own", at, saved(&world, name)));
-    assert!(History::new(cluster, &all).expired_volumes(&id("x").project).is_empty());
+    assert!(History::new(cluster, &all).expired_volumes(&id("x").project, hour(999)).is_empty());
     assert_eq!(unprotected(cluster, hour(999)), [&id("y")]);
 }
 
 #[test]
 fn requested_backup_protects_a_volume_for_about_a_week() {
     let mut world = with_policies(vec![]);
-    let last = SavedBackup { id: "ab".to_owned(), begun_at: hour(1), bytes: Bytes(1), pause: None };
+    let last = SavedBackup {
+        id: "ab".to_owned(),
+        begun_at: hour(1),
+        bytes: Bytes(1),
+        pause: None,
+        interval_days: None,
+    };
     world.apply(DataCommand::ReportBackup { volume: Some(id("x")), result: Ok(last) }.into()).unwrap();
     assert_eq!([7, 9].map(|days| unprotected(&world.cluster, hour(24 * days)).len()), [1, 2]);
 }
@@ -172,7 +199,13 @@ fn failed_verification_is_repeated_alone_after_a_new_backup_or_a_day() {
     let mut world = with_policies(vec![]);
     let timings = Timings::default();
     let report = |world: &mut World, at| {
-        let last = SavedBackup { id: "ab".to_owned(), begun_at: hour(at), bytes: Bytes(1), pause: None };
+        let last = SavedBackup {
+            id: "ab".to_owned(),
+            begun_at: hour(at),
+            bytes: Bytes(1),
+            pause: None,
+            interval_days: None,
+        };
         world.apply(DataCommand::ReportBackup { volume: Some(id("x")), result: Ok(last) }.into()).unwrap();
     };
     assert_eq!(verification::due(&world.cluster, &timings), None);
@@ -217,7 +250,13 @@ fn prune_spares_the_data_of_a_backup_that_has_been_due_for_days() {
 #[test]
 fn state_is_due_soon_after_a_deploy_and_hourly_otherwise() {
     let mut world = with_policies(vec![]);
-    let last = SavedBackup { id: "ab".to_owned(), begun_at: hour(1), bytes: Bytes(1), pause: None };
+    let last = SavedBackup {
+        id: "ab".to_owned(),
+        begun_at: hour(1),
+        bytes: Bytes(1),
+        pause: None,
+        interval_days: None,
+    };
     world.apply(DataCommand::ReportBackup { volume: None, result: Ok(last) }.into()).unwrap();
     let next = |world: &World| state_due(&world.cluster, hour(1), &Timings::default()).unwrap();
     assert_eq!(next(&world), hour(2));
@@ -264,7 +303,7 @@ fn latest_backup_and_retention_follow_the_volume_and_not_its_name() {
     let latest =
         |from: usize| History::new(&world.cluster, &all[from..]).latest(&id("x")).unwrap().id.clone();
     assert_eq!([0, 2, 3, 4].map(latest), ["x2", "x3", "x4", "x5"]);
-    assert_eq!(History::new(&world.cluster, &all).expired_volumes(&id("x").project), ["x1"]);
+    assert_eq!(History::new(&world.cluster, &all).expired_volumes(&id("x").project, hour(999)), ["x1"]);
 }
 
 #[test]
@@ -288,7 +327,7 @@ fn set_stays_while_one_of_its_due_volumes_keeps_it_and_an_incomplete_one_does_no
     ];
     let history = History::new(&world.cluster, &all);
     assert_eq!(history.latest(&id("x")).unwrap().id, "x3");
-    assert_eq!(history.expired_volumes(&id("x").project), ["x2", "y2"]);
+    assert_eq!(history.expired_volumes(&id("x").project, hour(999)), ["x2", "y2"]);
 }
 
 #[test]
@@ -318,7 +357,13 @@ fn long_pause_is_blamed_on_the_volumes_whose_files_were_copied() {
     ] {
         for (name, copied_files) in ["x", "y"].into_iter().zip(copied) {
             let pause = Some(BackupPause { milliseconds, copied_files });
-            let saved = SavedBackup { id: "ab".to_owned(), begun_at: hour(1), bytes: Bytes(1), pause };
+            let saved = SavedBackup {
+                id: "ab".to_owned(),
+                begun_at: hour(1),
+                bytes: Bytes(1),
+                pause,
+                interval_days: None,
+            };
             world
                 .apply(DataCommand::ReportBackup { volume: Some(id(name)), result: Ok(saved) }.into())
                 .unwrap();

@@ -190,3 +190,31 @@ fn nodes_that_were_removed_below_the_level_leave_keys_due_when_it_is_reached() {
     }
     assert!(cluster.needs_new_keys() && !whole.needs_new_keys());
 }
+
+#[test]
+fn version_that_is_kept_for_backups_gets_the_new_key() {
+    let mut cluster = bootstrapped();
+    set(&mut cluster, "shop/a", sealed(1, "old")).unwrap();
+    let pin = Pin { secret: id("shop/a"), version: 1 };
+    let version = cluster.secrets.remove(&pin.secret).unwrap().versions[&1].clone();
+    let retained = crate::retained_secret::RetainedSecret { version, retired_at: Timestamp(1) };
+    cluster.retained_secrets.insert(pin.clone(), retained);
+    remove(&mut cluster, 2);
+    let new = rotation(&cluster, 7);
+    apply(&mut cluster, Command::RotateKeys(new)).unwrap();
+    assert!(cluster.keys.reseals);
+
+    let values = ResealedValues {
+        shipping: None,
+        backup_store: None,
+        provider: None,
+        receivers: vec![],
+        key: ClusterKeyId(7),
+        secrets: vec![(id("shop/a"), 1, sealed(7, "again"))],
+        logins: vec![],
+        certificates: vec![],
+    };
+    apply(&mut cluster, Command::ResealValues(values)).unwrap();
+    assert!(!cluster.keys.reseals);
+    assert_eq!(*cluster.stored_version(&pin).unwrap().sealed, *sealed(7, "again"));
+}

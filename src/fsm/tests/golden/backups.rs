@@ -14,6 +14,8 @@ pub(super) fn restores_a_directory(author: &mut Author) {
         backups,
         time_zone: Some("UTC".to_owned()),
         keep: 3,
+        tiers: mill_model::retention::Tiers { weekly: 4, ..Default::default() },
+        protected_days: Some(14),
         set_at: at,
     };
     let failure =
@@ -71,4 +73,32 @@ fn deploy(author: &mut Author, id: &VolumeId, place: Place) {
         author.writes(4, Command::AdvanceStep { deploy, name: name(0), state, reason: None });
     }
     author.writes(4, Command::EndDeploy(deploy));
+    watches_backups_and_retains_secrets(author);
+}
+
+fn watches_backups_and_retains_secrets(author: &mut Author) {
+    let id: VolumeId = "files/uploads".parse().unwrap();
+    let report = |bytes| {
+        let saved = SavedBackup {
+            id: format!("of{bytes}"),
+            begun_at: Timestamp(4),
+            bytes: Bytes(bytes),
+            pause: None,
+            interval_days: Some(1),
+        };
+        DataCommand::ReportBackup { volume: Some(id.clone()), result: Ok(saved) }
+    };
+    for command in [report(900), report(80), DataCommand::DismissBackupProblems(id.clone()), report(7)] {
+        author.writes(4, command.into());
+    }
+
+    let pins = ["files/kept", "files/revived", "files/erased"]
+        .map(|name| Pin { secret: name.parse().unwrap(), version: 1 });
+    for pin in &pins {
+        let secret = pin.secret.clone();
+        author.writes(4, Command::SetSecret { secret: secret.clone(), sealed: vec![7; 8], by: "ann".into() });
+        author.writes(4, Command::DeleteSecret { secret, by: "ann".into() });
+    }
+    author.writes(4, DataCommand::ReviveSecrets(pins[1..2].to_vec()).into());
+    author.writes(4, DataCommand::EraseSecrets(pins[2..].to_vec()).into());
 }

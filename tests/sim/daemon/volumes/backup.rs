@@ -90,7 +90,13 @@ impl World {
 
     fn store_backup(&mut self, backup: &Backup, read: Vec<Content>) -> Reply {
         let id = self.number().to_string();
-        let saved = SavedBackup { id: id.clone(), begun_at: Timestamp(0), bytes: Bytes(1), pause: None };
+        let saved = SavedBackup {
+            id: id.clone(),
+            begun_at: Timestamp(0),
+            bytes: Bytes(1),
+            pause: None,
+            interval_days: None,
+        };
         let stored = StoredBackup {
             volumes: backup.mounts.keys().cloned().zip(read).collect(),
             at_least: backup.mounts.iter().map(|(id, (_, content))| (id.clone(), *content)).collect(),

@@ -1,0 +1,59 @@
+//! Brings back the secrets of a restored backup, and erases those that are kept only for backups.
+
+use mill_api::secrets::{self, ErasedVersions};
+use mill_api::transfers::BackupSecret;
+use mill_control::backups::{History, secrets_of};
+use mill_fsm::level::BACKUP_HISTORY;
+use mill_fsm::{Cluster, DataCommand};
+use mill_model::backup::Snapshot;
+use mill_model::{Pin, ProjectName, SecretId};
+
+use crate::router::{Answer, Call, Router};
+
+pub(crate) fn serve(router: &mut Router) {
+    router.serve(secrets::ERASE, erase).serve(secrets::ERASE_SHARED, erase);
+}
+
+/// Brings the deleted secrets of a project's backup back, and lists those that have another value now. A project that runs
+/// keeps its secrets as they are, because it may have replaced a leaked one.
+pub(super) async fn restore(
+    Call { server, caller, .. }: &Call,
+    project: &ProjectName,
+    backup: &Snapshot,
+) -> Answer<Vec<BackupSecret>> {
+    let cluster = server.cluster();
+    let is_own = backup.volume().is_some_and(|saved| saved.id.project == *project)
+        && History::new(&cluster, &[]).is_related(backup);
+    if cluster.level < BACKUP_HISTORY || !is_own {
+        return Ok(vec![]);
+    }
+    let is_running = cluster.projects.get(project).is_some_and(|it| !it.services.is_empty());
+    let mut differing = vec![];
+    let mut revived = vec![];
+    for pin in secrets_of(&cluster, backup).into_iter().filter(|pin| !is_present_value(&cluster, pin)) {
+        let restored =
+            !is_running && pin.secret.scope.project().is_some() && cluster.secret(&pin.secret).is_none();
+        differing.push(BackupSecret { secret: pin.secret.clone(), version: pin.version, restored });
+        revived.extend(restored.then_some(pin));
+    }
+
+    if !revived.is_empty() {
+        let command = DataCommand::ReviveSecrets(revived).into();
+        server.propose(&caller.for_part("/secrets").doing("secrets"), command).await?;
+    }
+    Ok(differing)
+}
+
+fn is_present_value(cluster: &Cluster, pin: &Pin) -> bool {
+    let latest = cluster.secret(&pin.secret).and_then(|secret| secret.versions.get(&secret.latest));
+    latest == cluster.stored_version(pin)
+}
+
+async fn erase(Call { server, caller, cluster, .. }: Call, id: SecretId) -> Answer<ErasedVersions> {
+    let pins: Vec<Pin> = cluster.retained_versions(&id).cloned().collect();
+    let erased = ErasedVersions { versions: pins.iter().map(|pin| pin.version).collect() };
+    if !pins.is_empty() {
+        server.propose(&caller.answering(&erased), DataCommand::EraseSecrets(pins).into()).await?;
+    }
+    Ok(erased)
+}

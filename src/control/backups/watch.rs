@@ -1,0 +1,75 @@
+//! Reports the volumes whose backups have shrunk or stopped (see [`mill_fsm::backup_watch`]).
+
+use std::time::Duration;
+
+use mill_fsm::Cluster;
+use mill_fsm::backup_watch::Shrink;
+use mill_fsm::level::BACKUP_HISTORY;
+use mill_model::retention::DAY;
+use mill_model::schedule::{Schedule, time_zone};
+use mill_model::text::{short_id, space};
+use mill_model::{Timestamp, Timings, VolumeId};
+
+use super::schedule::{is_configured, is_uncleaned, needs_backup, schedule_of};
+
+/// Steps of a schedule that are compared. With one for each day they cover a month.
+const SAMPLED_STEPS: usize = 32;
+
+/// Shortest step. It is less than a day, because summer time shortens one.
+const STEP_MIN: Duration = Duration::from_hours(22);
+
+/// Returns the longest time between two backups of a volume's schedule, in whole days.
+pub fn interval_days(cluster: &Cluster, id: &VolumeId, now: Timestamp) -> Option<u32> {
+    let volume = cluster.volumes.get(id)?;
+    if cluster.level < BACKUP_HISTORY || !is_configured(cluster, id, volume) {
+        return None;
+    }
+    let schedule = schedule_of(cluster, id)?;
+    let zone = time_zone(schedule.time_zone)?;
+    let times: Schedule = schedule.expression.parse().ok()?;
+
+    let mut time = times.next_after(now, zone.clone())?;
+    let mut longest = Duration::ZERO;
+    for _ in 0..SAMPLED_STEPS {
+        let next = times.next_after(time.after(STEP_MIN), zone.clone())?;
+        longest = longest.max(next.since(time));
+        time = next;
+    }
+    let hours = longest.as_secs() / 3600;
+    u32::try_from(hours.saturating_sub(1).div_ceil(24)).ok()
+}
+
+pub(super) fn shrunk(cluster: &Cluster, id: &VolumeId) -> Option<String> {
+    let shrinks = &cluster.backup_watches.get(id)?.shrinks;
+    let Shrink { good, bytes } = shrinks.last()?;
+    let earlier = shrinks.iter().rev().skip(1).map(|it| format!(", and so is {}", short_id(&it.good.id)));
+    Some(format!(
+        "{id} went from {} to {}; the backup {} from {} is kept{}",
+        space(good.bytes.0),
+        space(bytes.0),
+        short_id(&good.id),
+        good.begun_at,
+        earlier.collect::<Vec<_>>().concat()
+    ))
+}
+
+pub(super) fn stopped(cluster: &Cluster, id: &VolumeId, now: Timestamp, timings: &Timings) -> Option<String> {
+    let watch = cluster.backup_watches.get(id)?;
+    let days = watch.interval_days?;
+    let volume = cluster.volumes.get(id)?;
+    let is_in_use = needs_backup(volume) && is_configured(cluster, id, volume);
+    if !is_in_use || cluster.is_former_directory(id) || is_uncleaned(cluster, id) {
+        return None;
+    }
+
+    let last = watch.last.begun_at;
+    if schedule_of(cluster, id).is_none() {
+        return Some(format!("{id} has lost its schedule; its last backup is from {last}"));
+    }
+    let expected = last.max(volume.created_at).after(DAY * days);
+    (expected.after(timings.backup_overdue_after) <= now).then(|| {
+        format!(
+            "{id} has had none since {last}, because its schedule was changed or its backups were cancelled"
+        )
+    })
+}
