@@ -6,6 +6,7 @@ use mill_fsm::transfer::{self as stored, TransferKind as Kind, TransferState as 
 use mill_model::{Phase, Timestamp, Workload, WorkloadName};
 
 use crate::View;
+use crate::readiness::counts_as_healthy;
 
 pub fn transfer(view: &View<'_>, transfer: &stored::Transfer) -> Transfer {
     let (kind, backup) = match &transfer.kind {
@@ -101,7 +102,7 @@ fn recovery(
         let healthy = view
             .cluster
             .allocs_of(&workload)
-            .filter(|alloc| matches!(alloc.status.phase, Phase::Healthy | Phase::Completed));
+            .filter(|alloc| counts_as_healthy(view, alloc) || alloc.status.phase == Phase::Completed);
         let times: Vec<Timestamp> = healthy.map(|alloc| alloc.status.since).collect();
         starting.extend((times.len() < service.target().replicas as usize).then_some(workload.name));
         healthy_at = healthy_at.max(times.into_iter().max());
