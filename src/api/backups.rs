@@ -2,7 +2,7 @@
 
 use mill_model::names::VolumeName;
 use mill_model::retention::Tiers;
-use mill_model::{Advice, Bytes, Timestamp, VolumeId};
+use mill_model::{Advice, Bytes, ProjectName, Timestamp, VolumeId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +14,9 @@ use crate::secrets::Value;
 pub const LIST: Endpoint<(), (), Vec<StoredBackup>> =
     Endpoint::get("/v1/backups", "List the backups in the store")
         .details("A node's first listing of a large store may time out. It continues in the background, so repeat the request.")
+        .refusals(&[Code::Conflict, Code::Deadline]);
+pub const OF_PROJECT: Endpoint<ProjectName, BackupQuery, ProjectBackups> =
+    Endpoint::get("/v1/projects/{project}/backups", "List the backups that return a project to one time")
         .refusals(&[Code::Conflict, Code::Deadline]);
 pub const REQUEST: Endpoint<VolumeId, (), EmptyAnswer> =
     Endpoint::post("/v1/projects/{project}/volumes/{volume}/backup", "Back up a volume now")
@@ -48,6 +51,7 @@ pub const SET_SCHEDULE: Endpoint<(), ScheduleChange, Store> =
 
 pub(crate) const ROUTES: &[Route] = &[
     LIST.route,
+    OF_PROJECT.route,
     REQUEST.route,
     CANCEL.route,
     DISMISS.route,
@@ -282,4 +286,22 @@ pub struct StoredBackup {
     /// The project's other volumes that were saved at the same instant.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub with: Vec<VolumeName>,
+}
+
+/// The time to which a project returns.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct BackupQuery {
+    /// Absent: the latest backups of the volumes' present data.
+    #[serde(default)]
+    pub at: Option<Timestamp>,
+}
+
+/// The last backups of a project up to one time.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ProjectBackups {
+    /// One for each volume that the project had.
+    pub backups: Vec<StoredBackup>,
+    /// Those of volumes that it had stopped using by then.
+    pub left_out: Vec<StoredBackup>,
 }

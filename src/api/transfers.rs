@@ -92,6 +92,9 @@ pub struct TransferRequest {
     /// True if a restore also replaces the volumes that were saved at the same instant. A database on several volumes needs that.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub together: bool,
+    /// The volumes that `together` leaves out.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub except: Vec<VolumeName>,
     /// True if an import may only create the volume, and is refused if it exists.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub only_new: bool,

@@ -37,7 +37,7 @@ use crate::mirror::Mirror;
 use crate::node::Node;
 use crate::notify::Receiver;
 use crate::project::Project;
-use crate::purge::Purge;
+use crate::purge::{Purge, PurgedProject};
 use crate::rebalance::Rebalance;
 use crate::recovery::VolumeRecovery;
 use crate::retained_secret::RetainedSecret;
@@ -121,6 +121,7 @@ pub struct Cluster {
     pub(crate) pulls: Vector<(ProjectName, BTreeMap<WorkloadName, ImageRef>)>,
     /// The purges of each name, the oldest first.
     pub(crate) purges: OrdMap<ProjectName, Vec<Purge>>,
+    pub purged_projects: OrdMap<ProjectName, PurgedProject>,
     /// The projects that were taken over from Docker.
     pub adoptions: OrdMap<ProjectName, Adoption>,
     /// Images that were pushed to the cluster.
@@ -221,6 +222,7 @@ impl Default for Cluster {
             former_data: Vector::new(),
             pulls: Vector::new(),
             purges: OrdMap::new(),
+            purged_projects: OrdMap::new(),
             adoptions: OrdMap::new(),
             images: OrdMap::new(),
             registry_copies: OrdMap::new(),

@@ -345,6 +345,8 @@ pub enum DataCommand {
     ForgetDeletion(VolumeId, Timestamp),
     /// Brings back the secrets of a purged project.
     RestoreSecrets(ProjectName),
+    /// Brings back the origin and the adoption of a purged project.
+    RestoreProject(ProjectName),
     /// Accepts that a volume's backups have become smaller or rarer.
     DismissBackupProblems(VolumeId),
     /// Erases versions that were kept for backups.

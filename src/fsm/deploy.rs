@@ -122,6 +122,8 @@ pub struct Deploy {
     pub renewed: BTreeSet<WorkloadName>,
     /// The ids of the backups that were made before it.
     pub backups: BTreeMap<VolumeName, String>,
+    /// The volumes whose backups it has requested, or will at its start, and that have no outcome yet.
+    pub awaited_backups: BTreeSet<VolumeName>,
 }
 
 /// Change that one deploy makes to one service or task.
@@ -333,6 +335,7 @@ impl Deploy {
             kept: BTreeSet::new(),
             renewed: BTreeSet::new(),
             backups: BTreeMap::new(),
+            awaited_backups: BTreeSet::new(),
         }
     }
 

@@ -36,6 +36,8 @@ pub struct NewDeploy {
     pub renewed: BTreeSet<WorkloadName>,
     /// The ids of the backups that were made before it.
     pub backups: BTreeMap<VolumeName, String>,
+    /// The volumes that the cluster backs up before the first step.
+    pub awaited_backups: BTreeSet<VolumeName>,
 }
 
 impl NewDeploy {
@@ -53,6 +55,7 @@ impl NewDeploy {
             commit: None,
             renewed: BTreeSet::new(),
             backups: BTreeMap::new(),
+            awaited_backups: BTreeSet::new(),
         }
     }
 }

@@ -1,14 +1,19 @@
 //! Finds what a purge of a project deletes, the time at which a preview is purged, and the tokens that may undo a purge.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use mill_model::adoption::Adoption;
+use mill_model::compose::ProjectOrigin;
 use mill_model::limits::PURGED_NAMES_MAX;
 use mill_model::spec::defaults::UPDATE_DEADLINE;
 use mill_model::{ImageId, ProjectName, SecretId, Timestamp, TokenId, VolumeId};
 
-use crate::level::PURGE_RECORDS;
+use crate::level::{BACKUP_HISTORY, PURGE_RECORDS};
 use crate::{Cluster, DeployKind, Secret};
+
+/// Purged projects whose settings are kept. Each takes a few KB.
+const PURGED_PROJECTS_MAX: usize = 256;
 
 /// The things of a project that outlive its containers.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,6 +31,14 @@ pub struct ProjectData {
 pub struct Purge {
     pub at: Timestamp,
     pub first_later_token: TokenId,
+}
+
+/// The settings that a purge has removed. They return with the project's data, which a closed port may protect.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PurgedProject {
+    pub at: Timestamp,
+    pub origin: Option<ProjectOrigin>,
+    pub adoption: Option<Adoption>,
 }
 
 impl Cluster {
@@ -48,6 +61,47 @@ impl Cluster {
             }
         }
         seen
+    }
+
+    /// Removes a project's origin and adoption, and keeps them for a revert or a restore.
+    pub(crate) fn purge_settings(&mut self, project: &ProjectName) {
+        let is_kept = self.level >= BACKUP_HISTORY && !self.is_preview(project);
+        let origin = self.origins.remove(project);
+        let adoption = self.adoptions.remove(project);
+        if !is_kept || origin.is_none() && adoption.is_none() {
+            return;
+        }
+
+        // The images that it names are deleted. The data of an earlier purge may return too.
+        let mut origin = origin.map(|origin| ProjectOrigin { images: BTreeMap::new(), ..origin });
+        let earlier = self.purged_projects.remove(project);
+        if let Some(origin) = &mut origin {
+            keep_choices(origin, earlier.as_ref().and_then(|it| it.origin.as_ref()));
+        }
+        let adoption = adoption.or(earlier.and_then(|it| it.adoption));
+        self.purged_projects.insert(project.clone(), PurgedProject { at: self.time, origin, adoption });
+
+        if self.purged_projects.len() > PURGED_PROJECTS_MAX
+            && let Some((_, oldest)) =
+                self.purged_projects.iter().map(|(name, it)| (it.at, name.clone())).min()
+        {
+            self.purged_projects.remove(&oldest);
+        }
+    }
+
+    pub(crate) fn restore_settings(&mut self, project: &ProjectName) {
+        let Some(PurgedProject { origin, adoption, .. }) = self.purged_projects.remove(project) else {
+            return;
+        };
+        if let Some(present) = self.origins.get_mut(project) {
+            keep_choices(present, origin.as_ref());
+        } else if let Some(origin) = origin {
+            self.origins.insert(project.clone(), origin);
+        }
+        if let Some(adoption) = adoption {
+            self.adoptions.entry(project.clone()).or_insert(adoption);
+        }
+        self.note_change_to_save();
     }
 
     pub(crate) fn record_purge(&mut self, project: &ProjectName) {
@@ -125,4 +179,14 @@ impl Cluster {
         });
         Some(open.map(|deploy| deploy.created_at.after(UPDATE_DEADLINE)).fold(recorded, Timestamp::max))
     }
+}
+
+/// Adds what an earlier use of the name has left out of its deploys.
+fn keep_choices(origin: &mut ProjectOrigin, earlier: Option<&ProjectOrigin>) {
+    let Some(earlier) = earlier.and_then(|it| it.choices.as_ref()) else { return };
+    let choices = origin.choices.get_or_insert_default();
+    choices.open_ports.retain(|port| !earlier.closed_ports.contains(port));
+    choices.closed_ports.extend(earlier.closed_ports.iter().cloned());
+    choices.skips_override |= earlier.skips_override;
+    choices.skips_env_file |= earlier.skips_env_file;
 }

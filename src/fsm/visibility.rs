@@ -35,6 +35,7 @@ impl Cluster {
         let mut seen = self.as_ref().clone();
         seen.tokens.clear();
         seen.purges.clear();
+        seen.purged_projects.clear();
         seen.audit.clear();
         seen.once.clear();
         seen.registries.clear();

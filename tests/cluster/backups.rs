@@ -142,6 +142,7 @@ async fn volumes_of_a_service_are_saved_with_the_state_and_expired_restored_and_
         size: None,
         backup: None,
         together: true,
+        except: vec![],
         only_new: false,
         clean_task: None,
     };

@@ -37,6 +37,7 @@ mod notify;
 mod one_off_secrets;
 mod panics;
 mod plans;
+mod points_in_time;
 mod ports;
 mod previews;
 mod programs;

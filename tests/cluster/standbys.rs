@@ -115,6 +115,7 @@ async fn move_sends_only_the_changes_to_the_standby_node() {
         size: None,
         backup: None,
         together: false,
+        except: vec![],
         only_new: false,
         clean_task: None,
     };
@@ -153,6 +154,7 @@ async fn missing_volume_keeps_its_copy_and_fails_over_while_its_node_is_up() {
             size: None,
             backup: None,
             together: false,
+            except: vec![],
             only_new: false,
             clean_task: None,
         };

@@ -38,6 +38,7 @@ async fn begin(api: &Api, kind: TransferKind, node: Option<usize>) -> Transfer {
             size: None,
             backup: None,
             together: false,
+            except: vec![],
             only_new: false,
             clean_task: None,
         },
@@ -121,6 +122,7 @@ async fn move_within_the_only_node_gives_a_size_and_keeps_the_last_writes() {
         size,
         backup: None,
         together: false,
+        except: vec![],
         only_new: false,
         clean_task: None,
     };

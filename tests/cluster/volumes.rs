@@ -139,6 +139,7 @@ async fn volume_that_cannot_be_removed_blocks_no_other_and_names_the_cause() {
         size: None,
         backup: None,
         together: false,
+        except: vec![],
         only_new: false,
         clean_task: None,
     };

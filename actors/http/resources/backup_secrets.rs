@@ -1,4 +1,4 @@
-//! Brings back the secrets of a restored backup, and erases those that are kept only for backups.
+//! Brings back the secrets and settings that belong to restored data, and erases the secrets that are kept only for backups.
 
 use mill_api::secrets::{self, ErasedVersions};
 use mill_api::transfers::BackupSecret;
@@ -17,16 +17,19 @@ pub(crate) fn serve(router: &mut Router) {
 /// Brings the deleted secrets of a project's backup back, and lists those that have another value now. A project that runs
 /// keeps its secrets as they are, because it may have replaced a leaked one.
 pub(super) async fn restore(
-    Call { server, caller, .. }: &Call,
+    call: &Call,
     project: &ProjectName,
     backup: &Snapshot,
 ) -> Answer<Vec<BackupSecret>> {
+    let Call { server, caller, .. } = call;
     let cluster = server.cluster();
     let is_own = backup.volume().is_some_and(|saved| saved.id.project == *project)
         && History::new(&cluster, &[]).is_related(backup);
     if cluster.level < BACKUP_HISTORY || !is_own {
         return Ok(vec![]);
     }
+    restore_settings(call, project).await?;
+
     let is_running = cluster.projects.get(project).is_some_and(|it| !it.services.is_empty());
     let mut differing = vec![];
     let mut revived = vec![];
@@ -42,6 +45,19 @@ pub(super) async fn restore(
         server.propose(&caller.for_part("/secrets").doing("secrets"), command).await?;
     }
     Ok(differing)
+}
+
+/// Brings back the closed ports and the other settings that a purge has removed.
+pub(super) async fn restore_settings(
+    Call { server, caller, .. }: &Call,
+    project: &ProjectName,
+) -> Answer<()> {
+    let purged_at = server.cluster().purged_projects.get(project).map(|purged| purged.at);
+    if purged_at.is_some_and(|at| server.may_recover(caller, project, at)) {
+        let command = DataCommand::RestoreProject(project.clone()).into();
+        server.propose(&caller.for_part("/settings").doing("settings"), command).await?;
+    }
+    Ok(())
 }
 
 fn is_present_value(cluster: &Cluster, pin: &Pin) -> bool {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use mill_actors::backups::store::OpenStore;
 use mill_actors::raft::ProposeError;
-use mill_api::backups::{self, Store, StoreRequest, StoredBackup};
+use mill_api::backups::{self, BackupQuery, ProjectBackups, Store, StoreRequest, StoredBackup};
 use mill_api::endpoint::EmptyAnswer;
 use mill_api::secrets::Value;
 use mill_api::{ApiError, ClientError, Code};
@@ -36,6 +36,7 @@ use crate::server::Server;
 pub(crate) fn serve(router: &mut Router) {
     router
         .serve(backups::LIST, list)
+        .serve(backups::OF_PROJECT, list_project)
         .serve(backups::REQUEST, request)
         .serve(backups::CANCEL, cancel)
         .serve(backups::DISMISS, dismiss)
@@ -47,8 +48,23 @@ pub(crate) fn serve(router: &mut Router) {
 async fn list(call: Call) -> Answer<Vec<StoredBackup>> {
     let all = visible(&call.server, &call.caller).await?;
     let cluster = call.server.cluster();
-    let latest: BTreeSet<&str> = History::new(&cluster, &all).all_latest().map(|it| it.id.as_str()).collect();
-    let describe = |it: &Snapshot| StoredBackup {
+    Ok(describe_all(&History::new(&cluster, &all), &Vec::from_iter(&all)))
+}
+
+async fn list_project(call: Call, project: ProjectName, query: BackupQuery) -> Answer<ProjectBackups> {
+    let all = visible(&call.server, &call.caller).await?;
+    let cluster = call.server.cluster();
+    let history = History::new(&cluster, &all);
+    let found = history.of_project(&project, query.at);
+    Ok(ProjectBackups {
+        backups: describe_all(&history, &found.chosen),
+        left_out: describe_all(&history, &found.left_out),
+    })
+}
+
+fn describe_all(history: &History<'_>, snapshots: &[&Snapshot]) -> Vec<StoredBackup> {
+    let latest: BTreeSet<&str> = history.all_latest().map(|it| it.id.as_str()).collect();
+    let describe = |it: &&Snapshot| StoredBackup {
         id: it.id.clone(),
         volume: it.volume().map(|volume| volume.id.clone()),
         series: it.series.clone(),
@@ -57,7 +73,7 @@ async fn list(call: Call) -> Answer<Vec<StoredBackup>> {
         latest: latest.contains(it.id.as_str()),
         with: it.volume().into_iter().flat_map(|volume| volume.with.clone()).collect(),
     };
-    Ok(all.iter().map(describe).collect())
+    snapshots.iter().map(describe).collect()
 }
 
 /// Returns the backup that a restore of a volume reads: the one that is named, which may be another volume's, or its latest. If

@@ -20,7 +20,7 @@ use mill_model::{Bytes, NodeId, ProjectName, VolumeId};
 use mill_volume::new_copy;
 use tokio::time::timeout;
 
-use super::data_origins;
+use super::{backup_secrets, data_origins};
 use crate::caller::Caller;
 use crate::lookup;
 use crate::refusal::rejected_write;
@@ -142,6 +142,9 @@ async fn revert(call: Call, id: VolumeId, request: RevertRequest) -> Answer<Tran
     if source.reclaimable.is_some() && has_secrets_to_restore(&call, &id.project)? {
         let restore = DataCommand::RestoreSecrets(id.project.clone());
         server.propose(&caller.for_part("/secrets").doing("secrets"), restore.into()).await?;
+    }
+    if source.reclaimable.is_some() {
+        backup_secrets::restore_settings(&call, &id.project).await?;
     }
     let cluster = server.cluster();
     let group = (id.project.clone(), sources.iter().map(|it| (it.volume.name.clone(), it.size)).collect());

@@ -98,11 +98,12 @@ async fn begin(call: Call, id: VolumeId, request: TransferRequest) -> Answer<Tra
     let Call { server, caller, .. } = &call;
     check_request(&call, &id, &request)?;
     let named = request.backup.as_deref();
-    let set = match request.kind {
+    let mut set = match request.kind {
         TransferKind::Restore => backups::choose(&call, &id, named, request.together).await?,
         TransferKind::Verify => backups::choose(&call, &id, named, false).await?,
         TransferKind::Move | TransferKind::Import => vec![],
     };
+    set.retain(|it| it.volume().is_none_or(|it| it.id == id || !request.except.contains(&it.id.name)));
     let _quota = match caller.role.only() {
         Some(_) => Some(server.caches.transfer_quota.lock().await),
         None => None,

@@ -80,6 +80,7 @@ async fn scoped_token_leaves_transfer_slots_for_others() {
         size: None,
         backup: None,
         together: false,
+        except: vec![],
         only_new: false,
         clean_task: None,
     };

@@ -67,7 +67,7 @@ pub(crate) enum Moment {
 }
 
 /// As for Docker, a time without an offset is local, and a number counts seconds since 1970.
-fn parse_moment(text: &str) -> Result<Moment, String> {
+pub(crate) fn parse_moment(text: &str) -> Result<Moment, String> {
     if let Ok(age) = humantime::parse_duration(text.strip_suffix(" ago").unwrap_or(text)) {
         return Ok(Moment::Ago(age));
     }
@@ -91,7 +91,7 @@ fn local_time(text: &str, today: Date) -> Option<DateTime> {
 }
 
 impl Moment {
-    fn time(self, now: SystemTime) -> Timestamp {
+    pub(crate) fn time(self, now: SystemTime) -> Timestamp {
         match self {
             Self::Ago(age) => now.checked_sub(age).map(Timestamp::from).unwrap_or_default(),
             Self::At(time) => time,

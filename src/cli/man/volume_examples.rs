@@ -40,6 +40,10 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
         &[
             ("mill volume restore shop/db-data", "Restore the latest backup."),
             ("mill volume restore --all -p shop", "Restore all volumes of a project."),
+            (
+                "mill volume restore --all --at 3d",
+                "Return the project's volumes to their backups of three days ago.",
+            ),
         ],
     ),
     (

@@ -33,6 +33,7 @@ pub(crate) const fn request(kind: TransferKind) -> TransferRequest {
         size: None,
         backup: None,
         together: false,
+        except: vec![],
         only_new: false,
         clean_task: None,
     }

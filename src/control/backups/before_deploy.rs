@@ -5,24 +5,23 @@
 //! for a backup each time.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
+use mill_fsm::level::BACKUP_HISTORY;
 use mill_fsm::{Cluster, Project};
 use mill_model::names::VolumeName;
 use mill_model::pushed_image::CLUSTER_REGISTRY;
 use mill_model::schedule::NEVER;
-use mill_model::{ProjectName, ProjectSpec, ServiceSpec, VolumeId};
+use mill_model::{ImageRef, ProjectSpec, ServiceSpec, Timestamp, VolumeId, WorkloadName};
 
 use super::{is_excluded, schedule_of};
 
-/// Lists the scheduled volumes of the services that get another image from a registry, also after the project was taken down.
+/// Age up to which a failed backup counts as the attempt for a deploy. A person may take that long to answer the question.
+const RECENT_FAILURE: Duration = Duration::from_mins(10);
+
+/// Lists the scheduled volumes whose writers get another image from a registry, also after the project was taken down.
 pub fn due_before(cluster: &Cluster, target: &ProjectSpec) -> Vec<VolumeName> {
     let Some(store) = cluster.writable_store() else { return vec![] };
-    let earlier = cluster.storage_of(&target.name).users;
-    let is_updated = |spec: &&ServiceSpec| {
-        let image = &spec.container.image;
-        image.registry != CLUSTER_REGISTRY
-            && earlier.service(&spec.name).is_some_and(|old| old.container.image.digest != image.digest)
-    };
     let is_scheduled = |name: &VolumeName| {
         let own = target.services.iter().flat_map(|spec| &spec.backups).find(|policy| policy.volume == *name);
         let id = VolumeId::new(&target.name, name);
@@ -30,11 +29,49 @@ pub fn due_before(cluster: &Cluster, target: &ProjectSpec) -> Vec<VolumeName> {
             && cluster.volumes.get(&id).is_some_and(|it| !it.is_missing() && !is_excluded(cluster, &id, it))
     };
 
+    let project = &target.name;
+    let present = cluster.projects.get(project);
+    let users = cluster.storage_of(project).users;
+    let (deployed, removed): (Vec<Writer<'_>>, Vec<Writer<'_>>) =
+        writers(cluster, &users).partition(|writer| {
+            present
+                .is_some_and(|it| it.services.contains_key(writer.name) || it.tasks.contains_key(writer.name))
+        });
+    let is_new = |writer: &Writer<'_>| {
+        let of_volume = |other: &&Writer<'_>| other.volume == writer.volume;
+        let earlier = if deployed.iter().any(|it| of_volume(&it)) { &deployed } else { &removed };
+        let mut others = earlier.iter().filter(of_volume).peekable();
+        match earlier.iter().filter(of_volume).find(|it| it.name == writer.name) {
+            Some(itself) => itself.image.digest != writer.image.digest,
+            None => others.peek().is_some() && others.all(|it| it.image.digest != writer.image.digest),
+        }
+    };
+
     let mut names = BTreeSet::new();
-    for spec in target.services.iter().filter(is_updated) {
-        names.extend(written_volumes(cluster, &target.name, spec).into_iter().map(|(name, _)| name));
-    }
+    let from_registries = writers(cluster, target).filter(|writer| writer.image.registry != CLUSTER_REGISTRY);
+    names.extend(from_registries.filter(is_new).map(|writer| writer.volume));
     names.into_iter().filter(is_scheduled).collect()
+}
+
+/// Lists the volumes of [`due_before`] that the client hasn't saved, or tried to.
+pub fn left_to_cluster(
+    cluster: &Cluster,
+    target: &ProjectSpec,
+    backed_up: &BTreeSet<VolumeName>,
+    now: Timestamp,
+) -> BTreeSet<VolumeName> {
+    let has_failed = |name: &VolumeName| {
+        let volume = cluster.volumes.get(&VolumeId::new(&target.name, name));
+        let failure = volume.and_then(|volume| volume.backups.failure.as_ref());
+        failure.is_some_and(|failure| now.since(failure.ended_at) < RECENT_FAILURE)
+    };
+    let mut names = BTreeSet::new();
+    if cluster.level >= BACKUP_HISTORY {
+        names.extend(
+            due_before(cluster, target).into_iter().filter(|it| !backed_up.contains(it) && !has_failed(it)),
+        );
+    }
+    names
 }
 
 /// Lists the volumes that are backed up before an automatic update: all of the project that have a schedule, because an application
@@ -49,25 +86,36 @@ pub fn due_before_update(cluster: &Cluster, project: &Project) -> Result<Vec<Vol
         .map(|(id, _)| id.clone())
         .partition(|id| cluster.writable_store().is_some() && schedule_of(cluster, id).is_some());
 
-    for service in project.services.values() {
-        for (name, is_disposable) in written_volumes(cluster, &project.name, &service.spec) {
-            let id = VolumeId::new(&project.name, &name);
-            if !is_disposable && unscheduled.contains(&id) {
-                return Err(id);
-            }
+    let spec = project.spec();
+    for writer in writers(cluster, &spec) {
+        let id = VolumeId::new(&project.name, &writer.volume);
+        let is_lasting = |it: &ServiceSpec| writer.path.as_ref().is_none_or(|path| !it.is_disposable(path));
+        if spec.service(writer.name).is_some_and(is_lasting) && unscheduled.contains(&id) {
+            return Err(id);
         }
     }
     Ok(scheduled)
 }
 
-/// Lists the volumes that a service may write, and whether each is disposable.
-fn written_volumes(cluster: &Cluster, project: &ProjectName, spec: &ServiceSpec) -> Vec<(VolumeName, bool)> {
-    let named = spec.container.persistent_volumes().filter(|mount| !mount.read_only);
-    let anonymous = cluster.anonymous_volumes(project).filter(|(.., owner)| owner.service == spec.name);
-    let directories = cluster.directories_of(project, &spec.container, &spec.place).into_iter();
-    named
-        .map(|mount| (mount.name.clone(), spec.is_disposable(&mount.path)))
-        .chain(anonymous.map(|(id, _, owner)| (id.name.clone(), spec.is_disposable(&owner.path))))
-        .chain(directories.filter(|(.., may_write)| *may_write).map(|(id, ..)| (id.name.clone(), false)))
-        .collect()
+/// A service or task that may write to a volume.
+struct Writer<'a> {
+    name: &'a WorkloadName,
+    image: &'a ImageRef,
+    volume: VolumeName,
+    /// The volume's path in the container. `None` for a directory of the node.
+    path: Option<String>,
+}
+
+fn writers<'a>(cluster: &'a Cluster, spec: &'a ProjectSpec) -> impl Iterator<Item = Writer<'a>> {
+    spec.workloads().flat_map(|(name, container, place)| {
+        let named = container.persistent_volumes().filter(|mount| !mount.read_only);
+        let anonymous = cluster.anonymous_volumes(&spec.name).filter(|(.., owner)| owner.service == *name);
+        let directories = cluster.directories_of(&spec.name, container, place).into_iter();
+        named
+            .map(|mount| (mount.name.clone(), Some(mount.path.clone())))
+            .chain(anonymous.map(|(id, _, owner)| (id.name.clone(), Some(owner.path.clone()))))
+            .chain(directories.filter(|(.., may_write)| *may_write).map(|(id, ..)| (id.name.clone(), None)))
+            .map(|(volume, path)| Writer { name, image: &container.image, volume, path })
+            .collect::<Vec<_>>()
+    })
 }

@@ -6,6 +6,7 @@
 mod before_deploy;
 mod history;
 mod pauses;
+mod project;
 pub mod recovery;
 mod retention;
 mod schedule;
@@ -24,9 +25,10 @@ use mill_model::schedule::{NEVER, next_time};
 use mill_model::text::short_id;
 use mill_model::{Timestamp, Timings, VolumeId};
 
-pub use before_deploy::{due_before, due_before_update};
+pub use before_deploy::{due_before, due_before_update, left_to_cluster};
 pub use history::History;
 pub use pauses::{long_pause, pause_remedy};
+pub use project::ProjectBackups;
 pub use schedule::{is_excluded, unprotected, unsaved_mounts};
 use schedule::{is_uncleaned, schedule_of};
 pub use secrets::secrets_of;

@@ -10,7 +10,7 @@ use mill_fsm::{
 use mill_model::limits::SEEN_CHARS_MAX;
 use mill_model::spec::{Update, defaults};
 use mill_model::text::cut;
-use mill_model::{AllocId, ContainerSpec, Failure, NodeId, Phase, Workload};
+use mill_model::{AllocId, ContainerSpec, Failure, NodeId, Phase, VolumeId, Workload};
 use mill_scheduler::RolloutStatus;
 
 use super::order::Readiness;
@@ -24,6 +24,9 @@ use crate::prefetch::PrefetchState;
 
 /// First signal sent to a program that is killed, unless the request or its config names another.
 const SIGTERM: u8 = 15;
+
+/// Longest wait of a deploy for the backups that it has requested. It covers about 100 GB of changes at 100 Mbit/s.
+const BACKUP_WAIT_MAX: Duration = Duration::from_hours(3);
 
 pub(super) fn advance(
     facts: &LeaderInput<'_>,
@@ -74,6 +77,9 @@ impl<'a> DeployContext<'a, '_, '_> {
         if self.deploy.cancelled.is_some() {
             return self.advance(step, StepState::Skipped, Some(StepReason::Cancelled));
         }
+        if self.awaits_backups() {
+            return;
+        }
         match self.readiness(step) {
             Readiness::Ready if let Some(reason) = self.reason_to_stop() => {
                 self.advance(step, StepState::Skipped, Some(reason));
@@ -89,6 +95,25 @@ impl<'a> DeployContext<'a, '_, '_> {
             }
             Readiness::NotYet => {}
         }
+    }
+
+    /// A backup that can't be made doesn't stop the deploy, which may be the fix for its cause.
+    fn awaits_backups(&mut self) -> bool {
+        let LeaderInput { cluster, down, now, .. } = *self.facts;
+        let is_running = |name| {
+            let volume = cluster.volumes.get(&VolumeId::new(&self.deploy.project, name));
+            volume.is_some_and(|it| {
+                it.backups.requested_at.is_some()
+                    && cluster.nodes.contains_key(&it.node)
+                    && !down.contains(&it.node)
+            })
+        };
+        let deadline = self.deploy.started_at.unwrap_or(now).after(BACKUP_WAIT_MAX);
+        let waits = now < deadline && self.deploy.awaited_backups.iter().any(is_running);
+        if waits {
+            self.decision.wake_at(deadline);
+        }
+        waits
     }
 
     /// Returns true if a step takes over a volume or a bind mount of a service that is removed, which must therefore end first. A new sharer

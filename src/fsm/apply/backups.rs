@@ -1,7 +1,9 @@
 //! Sets the store for backups, and records requests for backups and their outcomes.
 
+use std::sync::Arc;
+
 use mill_model::notice::NoticeKind;
-use mill_model::{ClusterKeyId, VolumeId};
+use mill_model::{ClusterKeyId, Timestamp, VolumeId};
 
 use crate::backup::{
     BackupFailure, BackupStatus, BackupStore, SavedBackup, StateSaved, StorePruned, StoreSchedule,
@@ -9,6 +11,7 @@ use crate::backup::{
 };
 use crate::cluster::Cluster;
 use crate::command::{ApplyResult, CommandOutput};
+use crate::deploy::Deploy;
 use crate::level::{BACKUP_SETS, DATA_ORIGINS};
 use crate::rejected::{DataRefusal, Rejected};
 use crate::timeline::Notice;
@@ -75,6 +78,27 @@ impl Cluster {
         Ok(CommandOutput::Plain)
     }
 
+    /// A volume that can't be saved any more doesn't hold the deploy up.
+    pub(super) fn request_backups_for(&mut self, deploy: &mut Deploy) {
+        deploy
+            .awaited_backups
+            .retain(|name| self.request_backup(&VolumeId::new(&deploy.project, name)).is_ok());
+    }
+
+    fn end_wait_for_backup(&mut self, id: &VolumeId, begun_at: Timestamp, saved: Option<&SavedBackup>) {
+        let waiting = self.active_deploy(&id.project).filter(|deploy| {
+            deploy.awaited_backups.contains(&id.name) && deploy.started_at.is_some_and(|at| at <= begun_at)
+        });
+        let Some(mut deploy) = waiting.map(|deploy| Deploy::clone(deploy)) else { return };
+        deploy.awaited_backups.remove(&id.name);
+        // A step that has begun meanwhile may have changed the data.
+        let is_untouched = deploy.steps.values().all(|step| step.started_at.is_none());
+        if let Some(saved) = saved.filter(|_| is_untouched) {
+            deploy.backups.insert(id.name.clone(), saved.id.clone());
+        }
+        self.deploys.insert(deploy.id, Arc::new(deploy));
+    }
+
     pub(super) fn cancel_backup(&mut self, id: &VolumeId) -> ApplyResult {
         let volume = self.volumes.get_mut(id).ok_or_else(|| Rejected::NoSuchVolume(id.clone()))?;
         volume.backups.requested_at = None;
@@ -128,12 +152,15 @@ impl Cluster {
             self.watch_backup(id, saved);
             self.note_change_to_save();
         }
+        let begun_at = result.as_ref().map_or_else(|failure| failure.begun_at, |saved| saved.begun_at);
+        if let Some(id) = volume {
+            self.end_wait_for_backup(id, begun_at, result.as_ref().ok());
+        }
         let status = match volume {
             Some(id) => self.volumes.get_mut(id).map(|volume| &mut volume.backups),
             None => self.backup_store.as_mut().map(|store| &mut store.state_backups),
         };
         let Some(status) = status else { return Ok(CommandOutput::Plain) };
-        let begun_at = result.as_ref().map_or_else(|failure| failure.begun_at, |saved| saved.begun_at);
         // A backup that began before a request may lack what the user wants saved.
         status.requested_at.take_if(|at| *at <= begun_at);
         let notice = match &result {

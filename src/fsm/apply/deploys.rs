@@ -52,6 +52,7 @@ impl Cluster {
             commit: asked.commit,
             renewed: asked.renewed,
             backups: asked.backups,
+            awaited_backups: asked.awaited_backups,
             kept,
             ..deploy
         };
@@ -82,6 +83,7 @@ impl Cluster {
         deploy.steps = self.steps_of(&deploy, &entry);
         self.learn_runnables(&deploy);
         self.close_deletions(&deploy);
+        self.request_backups_for(&mut deploy);
         self.projects.insert(project.clone(), entry);
         self.record(changed(&deploy));
         for step in deploy.steps.values() {

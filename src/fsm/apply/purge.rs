@@ -45,8 +45,7 @@ impl Cluster {
             self.revoke_if_exposed(host);
             Arc::make_mut(&mut self.certificates).hosts.remove(host);
         }
-        self.origins.remove(project);
-        self.adoptions.remove(project);
+        self.purge_settings(project);
         self.forget_pulls(project, |_| true);
         self.storage.remove(project);
         self.forget_timeline_of(project);

@@ -32,6 +32,10 @@ impl Cluster {
                 self.restore_secrets(&project);
                 Ok(CommandOutput::Plain)
             }
+            DataCommand::RestoreProject(project) => {
+                self.restore_settings(&project);
+                Ok(CommandOutput::Plain)
+            }
             DataCommand::DismissBackupProblems(id) => Ok(self.dismiss_backup_problems(&id)),
             DataCommand::EraseSecrets(pins) => Ok(self.erase_secrets(&pins)),
             DataCommand::ReviveSecrets(pins) => Ok(self.revive_secrets(&pins)),

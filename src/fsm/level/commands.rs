@@ -138,6 +138,7 @@ impl NewDeploy {
     /// Returns the lowest level that understands the deploy.
     pub fn level(&self) -> u32 {
         let own = highest([
+            (BACKUP_HISTORY, !self.awaited_backups.is_empty()),
             (DEPLOY_BACKUPS, !self.backups.is_empty()),
             (RENEWALS, !self.renewed.is_empty()),
             (RUN_ACTIONS, matches!(self.kind, DeployKind::Up { .. })),
@@ -156,7 +157,10 @@ impl NewDeploy {
 impl DataCommand {
     fn level(&self) -> u32 {
         match self {
-            Self::DismissBackupProblems(_) | Self::EraseSecrets(_) | Self::ReviveSecrets(_) => BACKUP_HISTORY,
+            Self::DismissBackupProblems(_)
+            | Self::RestoreProject(_)
+            | Self::EraseSecrets(_)
+            | Self::ReviveSecrets(_) => BACKUP_HISTORY,
             Self::ReportBackup { result: Ok(saved), .. } if saved.interval_days.is_some() => BACKUP_HISTORY,
             Self::SetSchedule(schedule) if keeps_history(schedule) => BACKUP_HISTORY,
             Self::SetStore(Some(store)) if keeps_history(&store.schedule) => BACKUP_HISTORY,

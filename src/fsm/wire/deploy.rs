@@ -119,6 +119,7 @@ impl Wire for Deploy {
             commit: self.commit.as_deref().map(Wire::wire),
             kept: self.kept.iter().map(ToString::to_string).collect(),
             renewed: self.renewed.iter().map(ToString::to_string).collect(),
+            awaited_backups: self.awaited_backups.iter().map(ToString::to_string).collect(),
             backups: self.backups.iter().map(|(name, id)| (name.to_string(), id.clone())).collect(),
         }
     }
@@ -148,6 +149,7 @@ pub(super) fn deploy(message: pb::Deploy) -> Result<Deploy, Malformed> {
         commit: message.commit.map(commit),
         kept: BTreeSet::from_iter(texts(&message.kept, "service name")?),
         renewed: BTreeSet::from_iter(texts(&message.renewed, "service name")?),
+        awaited_backups: BTreeSet::from_iter(texts(&message.awaited_backups, "volume name")?),
         backups: backups(message.backups)?,
     })
 }

@@ -26,6 +26,7 @@ impl Wire for NewDeploy {
             grace_ms: self.grace.map(millis),
             commit: self.commit.as_deref().map(Wire::wire),
             renewed: self.renewed.iter().map(ToString::to_string).collect(),
+            awaited_backups: self.awaited_backups.iter().map(ToString::to_string).collect(),
             backups: self.backups.iter().map(|(name, id)| (name.to_string(), id.clone())).collect(),
         }
     }
@@ -44,6 +45,7 @@ pub(super) fn deploy(message: pb::BeginDeploy) -> Result<NewDeploy, Malformed> {
         grace: message.grace_ms.map(duration),
         commit: message.commit.map(commit),
         renewed: BTreeSet::from_iter(texts(&message.renewed, "service name")?),
+        awaited_backups: BTreeSet::from_iter(texts(&message.awaited_backups, "volume name")?),
         backups: backups(message.backups)?,
     })
 }

@@ -66,6 +66,7 @@ pub(crate) fn to_snapshot(cluster: &Cluster) -> pb::Snapshot {
             .map(|(project, images)| super::origin::pulls_to_message(project, images))
             .collect(),
         purges: cluster.purges.iter().map(super::purge::to_message).collect(),
+        purged_projects: cluster.purged_projects.iter().map(super::purge::project_to_message).collect(),
         storage: cluster.storage.values().map(|storage| storage.wire()).collect(),
         shipping: cluster.shipping.as_ref().map(Wire::wire),
         backup_store: cluster.backup_store.as_ref().map(Wire::wire),
@@ -142,6 +143,7 @@ pub(crate) fn from_snapshot(message: pb::Snapshot) -> Result<Cluster, Malformed>
         adoptions: each(message.adoptions, super::adoption::read)?.into(),
         pulls: each(message.pulls, |it| super::origin::read_pulls(&it))?.into(),
         purges: each(message.purges, |it| super::purge::read(&it))?.into(),
+        purged_projects: each(message.purged_projects, super::purge::read_project)?.into(),
         storage: each(message.storage, super::storage::read)?.into(),
         shipping: message.shipping.map(super::shipping::read),
         backup_store: message.backup_store.map(super::backup::store).transpose()?,

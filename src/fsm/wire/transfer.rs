@@ -41,6 +41,7 @@ impl Wire for DataCommand {
                 Kind::ForgetDeletion(pb::ForgetDeletion { volume: id.to_string(), at_ms: at.0 })
             }
             Self::RestoreSecrets(project) => Kind::RestoreSecrets(project.to_string()),
+            Self::RestoreProject(project) => Kind::RestoreProject(project.to_string()),
             Self::DismissBackupProblems(id) => Kind::DismissBackupProblems(id.to_string()),
             Self::EraseSecrets(pins) => Kind::EraseSecrets(super::secret::pins_to_message(pins)),
             Self::ReviveSecrets(pins) => Kind::ReviveSecrets(super::secret::pins_to_message(pins)),
@@ -94,6 +95,7 @@ pub(super) fn command(message: pb::DataCommand) -> Result<DataCommand, Malformed
             DataCommand::ForgetDeletion(text(&message.volume, "volume")?, time(message.at_ms))
         }
         Kind::RestoreSecrets(project) => DataCommand::RestoreSecrets(text(&project, "project name")?),
+        Kind::RestoreProject(project) => DataCommand::RestoreProject(text(&project, "project name")?),
         Kind::DismissBackupProblems(id) => DataCommand::DismissBackupProblems(text(&id, "volume")?),
         Kind::EraseSecrets(message) => DataCommand::EraseSecrets(super::secret::read_pins(message)?),
         Kind::ReviveSecrets(message) => DataCommand::ReviveSecrets(super::secret::read_pins(message)?),

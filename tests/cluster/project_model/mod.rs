@@ -4,9 +4,11 @@
 //! product to its promises (docs/reference/guarantees.md) after each command. A failing sequence is shrunk.
 //!
 //! [`data_model`] and [`data_checks`] do the same for the commands that delete, save and bring back volumes.
+//! [`backup_year`] checks P21 after each day of a year.
 //!
 //! `MILL_MODEL_SEEDS=100..200` runs other seeds.
 
+mod backup_year;
 mod checks;
 mod data_checks;
 mod data_model;
@@ -45,6 +47,14 @@ fn data_survives_scaling_and_returns_with_reverts_and_restores() {
     for seed in seeds(DATA_SEEDS) {
         eprintln!("seed {seed}");
         run_test(async || data_checks::run(&data_model::draw(seed)).await);
+    }
+}
+
+#[test]
+fn daily_backups_outlast_a_year_of_a_deployers_commands() {
+    for seed in seeds(0..1) {
+        eprintln!("seed {seed}");
+        run_test(async || backup_year::run(seed).await);
     }
 }
 

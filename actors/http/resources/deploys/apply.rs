@@ -112,6 +112,7 @@ impl DeployIntent {
             commit: commit.filter(|_| cluster.level >= COMMITS).map(Box::new),
             renewed: self.renewed.clone(),
             backups: self.backups(cluster),
+            awaited_backups: self.awaited_backups(server, cluster),
         };
         Ok(ProjectChange {
             deploy,
@@ -139,6 +140,13 @@ impl DeployIntent {
             Some((name.clone(), volume.backups.last.as_ref()?.id.clone()))
         };
         self.backed_up.iter().filter(|_| cluster.level >= DEPLOY_BACKUPS).filter_map(latest).collect()
+    }
+
+    fn awaited_backups(&self, server: &Server, cluster: &Cluster) -> BTreeSet<VolumeName> {
+        if !self.kind.has_new_config() {
+            return BTreeSet::new();
+        }
+        mill_control::backups::left_to_cluster(cluster, &self.target, &self.backed_up, server.now())
     }
 
     fn command(&self, server: &Server, change: &ProjectChange) -> Result<Command, ApiError> {

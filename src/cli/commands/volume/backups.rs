@@ -1,17 +1,20 @@
 //! Implements `mill volume backup`, `backups` and `restore`, and `mill backup verify`.
 
+use std::time::SystemTime;
+
 use clap::Args;
 use mill_api::backups::StoredBackup;
 use mill_api::transfers::{BEGIN, TransferKind, TransferRequest};
 use mill_api::{Api, volumes};
-use mill_model::text::short_id;
+use mill_model::text::{short_id, space};
 use mill_model::{Bytes, NodeName, VolumeId};
 
-use super::whole_project;
+use super::restore_all::{self, Restore};
 use crate::connection::ConnectionArgs;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::invocation::Invocation;
+use crate::logs::{Moment, parse_moment};
 use crate::name_args::{VolumeOrAll, VolumeSelection};
 use crate::ui::Ui;
 use crate::volumes::backups::stored;
@@ -24,7 +27,8 @@ use crate::volumes::transfer::{finish, say_secrets};
 /// volume or cluster.
 ///
 /// The other volumes that were saved at the same instant are restored too, because a database needs all of its volumes.
-/// `--all` restores each volume of a project from its latest backup.
+/// `--all` restores each volume that the project had at the time of its latest backup, or at the time of `--at`. A project
+/// that isn't deployed also gets its deleted secrets back.
 #[derive(Debug, Args)]
 pub(super) struct RestoreArgs {
     #[command(flatten)]
@@ -33,6 +37,10 @@ pub(super) struct RestoreArgs {
     /// Backup ID from `mill volume backups` (default: the volume's latest)
     #[arg(long, value_name = "BACKUP", conflicts_with = "all")]
     from: Option<String>,
+
+    /// Use the last backups up to this time, such as `2d` or `2026-01-02T13:23`. A date alone means its beginning
+    #[arg(long, value_name = "TIME", value_parser = parse_moment, conflicts_with = "from")]
+    at: Option<Moment>,
 
     /// Volume size, such as 10G (default: taken from the existing volume, its config or the backup)
     #[arg(long, conflicts_with = "all")]
@@ -62,6 +70,7 @@ impl RestoreArgs {
             size: self.size,
             backup: self.from.clone(),
             together: !self.only,
+            except: vec![],
             only_new: false,
             clean_task: None,
         }
@@ -74,10 +83,17 @@ pub(super) async fn run(
     invocation: &Invocation,
     args: &RestoreArgs,
 ) -> Result<(), CliError> {
+    let at = args.at.map(|at| at.time(SystemTime::now()));
     match args.volumes.resolve(invocation)? {
-        VolumeSelection::One(id) => restore(ui, api, &id, args.request(), args.yes).await,
+        VolumeSelection::One(id) => {
+            let mut request = args.request();
+            if let Some(at) = at {
+                request.backup = Some(restore_all::backup_at(ui, api, &id, at).await?);
+            }
+            restore(ui, api, &id, request, args.yes).await
+        }
         VolumeSelection::All(project) => {
-            whole_project::restore(ui, api, &project, args.node.clone(), args.yes).await
+            Restore { project: &project, at, node: args.node.clone(), yes: args.yes }.run(ui, api).await
         }
     }
 }
@@ -94,7 +110,7 @@ pub(super) async fn restore(
         Some(named) => backup.volume.is_some() && backup.id.starts_with(named),
         None => backup.latest && backup.volume.as_ref() == Some(id),
     };
-    let [StoredBackup { id: backup, volume: Some(volume), at, with, .. }] =
+    let [StoredBackup { id: backup, volume: Some(volume), at, with, bytes, .. }] =
         all.iter().filter(is_meant).collect::<Vec<_>>()[..]
     else {
         let what = request
@@ -121,7 +137,11 @@ pub(super) async fn restore(
     if !names.is_empty() {
         let others = if request.together { ", and the others from the same point in time" } else { "" };
         ui.confirm(
-            &format!("Replace all files in the volume {} by {source}{others}?", names.join(" and ")),
+            &format!(
+                "Replace all files in the volume {} by {source} ({}){others}?",
+                names.join(" and "),
+                space(bytes.0)
+            ),
             yes,
         )?;
     }

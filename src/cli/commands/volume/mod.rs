@@ -7,6 +7,7 @@ mod import;
 pub(crate) mod move_volume;
 mod release;
 pub(crate) mod replaced;
+mod restore_all;
 mod whole_project;
 
 use clap::{Args, Subcommand};

@@ -1,5 +1,7 @@
 //! Implements `mill volume replaced` and `mill volume revert`.
 
+use std::time::SystemTime;
+
 use clap::Args;
 use mill_api::Api;
 use mill_api::nodes::NodeState;
@@ -11,6 +13,7 @@ use crate::connection::ConnectionArgs;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::invocation::Invocation;
+use crate::logs::{Moment, parse_moment};
 use crate::name_args::{VolumeArg, VolumeOrAll, VolumeSelection};
 use crate::ui::{Align, Table, Terminal, Ui, age, ahead};
 use crate::volumes::transfer::{follow, names};
@@ -38,7 +41,7 @@ pub(super) struct ReplacedArgs {
 /// Undo an import, restore, reset or deletion from the last 24 hours
 ///
 /// Restarts the volume's services with the previous data. The current data is then kept for a day. Volumes that were
-/// restored together are reverted together. A purged project also gets its secrets back.
+/// restored together are reverted together. A purged project also gets its secrets and its closed ports back.
 ///
 /// `--all` brings back the volumes that a project has last lost together, as by `mill down --volumes`.
 #[derive(Debug, Args)]
@@ -49,6 +52,10 @@ pub(super) struct RevertArgs {
     /// ID from `mill volume replaced` (default: the most recently replaced data)
     #[arg(long, value_name = "ID", conflicts_with = "all")]
     to: Option<u64>,
+
+    /// With `--all`: bring back the data that the volumes had at this time, such as `10m` or `2026-01-02T13:23`
+    #[arg(long, value_name = "TIME", value_parser = parse_moment, requires = "all", conflicts_with = "volume")]
+    at: Option<Moment>,
 
     /// Skip the confirmation prompt
     #[arg(short, long)]
@@ -95,7 +102,10 @@ pub(super) async fn revert(
 ) -> Result<(), CliError> {
     let id = &match args.volumes.resolve(invocation)? {
         VolumeSelection::One(id) => id,
-        VolumeSelection::All(project) => return whole_project::revert(ui, api, &project, args.yes).await,
+        VolumeSelection::All(project) => {
+            let at = args.at.map(|at| at.time(SystemTime::now()));
+            return whole_project::revert(ui, api, &project, at, args.yes).await;
+        }
     };
     let all = api.call(REPLACED, id, &()).await?;
     let data = all.iter().rfind(|data| args.to.map_or(!data.standby, |to| to == data.id)).ok_or_else(|| {

@@ -1,34 +1,47 @@
-//! Implements `--all` of `mill volume revert` and `mill volume restore`.
+//! Implements `--all` of `mill volume revert`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use mill_api::Api;
-use mill_api::backups::StoredBackup;
 use mill_api::transfers::{
-    BEGIN, REPLACED, REVERT, ReplacedData, RevertRequest, Transfer, TransferKind, TransferRequest,
+    ALL_REPLACED, BEGIN, REPLACED, REVERT, ReplacedData, RevertRequest, Transfer, TransferKind,
+    TransferRequest,
 };
 use mill_api::volumes::Volume;
 use mill_model::names::VolumeName;
-use mill_model::text::short_id;
-use mill_model::{NodeName, ProjectName, VolumeId};
+use mill_model::text::space;
+use mill_model::{NodeName, ProjectName, Timestamp, VolumeId};
 
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::ui::Ui;
-use crate::volumes::backups::stored;
 use crate::volumes::transfer::{follow, names, request};
+
+/// Time within which the nodes delete the volumes of one command.
+const DELETION_TIME: Duration = Duration::from_secs(10);
 
 pub(super) async fn revert(
     ui: &mut Ui<'_>,
     api: &Api,
     project: &ProjectName,
+    at: Option<Timestamp>,
     yes: bool,
 ) -> Result<(), CliError> {
     let api = &api.clone().consistent();
     let existing = existing_volumes(api, project).await?;
     let mut by_node: BTreeMap<NodeName, BTreeMap<VolumeName, u64>> = BTreeMap::new();
     let mut listed = vec![];
-    for (id, data) in last_deletion(api, project).await? {
+    let mut kept = api.call(ALL_REPLACED, &(), &()).await.unwrap_or_default();
+    kept.retain(|data| !data.standby && data.volume.as_ref().is_some_and(|id| id.project == *project));
+    let chosen = match at {
+        Some(at) => data_at(api, &kept, project, at).await?,
+        None => last_deletion(api, project).await?,
+    };
+    for (id, data) in chosen {
+        if let Some(data) = &data {
+            describe(ui, &id, data, &kept)?;
+        }
         match data.and_then(|data| Some((data.node?, data.id))) {
             Some((node, to)) => {
                 listed.push(id.to_string());
@@ -76,6 +89,59 @@ pub(super) async fn revert(
     answer(ui, &done, "reverted")
 }
 
+/// Shows the data that returns, and the older data of a volume that was deleted twice.
+fn describe(
+    ui: &mut Ui<'_>,
+    id: &VolumeId,
+    data: &ReplacedData,
+    kept: &[ReplacedData],
+) -> Result<(), CliError> {
+    let size = |data: &ReplacedData| {
+        data.reclaimable.map(|bytes| format!(", {}", space(bytes.0))).unwrap_or_default()
+    };
+    ui.say(&format!("{id}: its data until {}{}", data.replaced_at, size(data)))?;
+    let older = kept.iter().filter(|it| it.volume.as_ref() == Some(id) && it.reclaimable.is_some());
+    for older in older.filter(|it| it.replaced_at < data.replaced_at) {
+        // The time must be before the deletions of all volumes that went with it, and after their own earlier ones.
+        let own = kept.iter().filter(|it| it.volume == older.volume).map(|it| it.replaced_at);
+        let earlier = own.filter(|at| *at < older.replaced_at).max().unwrap_or_default();
+        let margin = DELETION_TIME.min(older.replaced_at.since(earlier) / 2);
+        let before =
+            Timestamp(older.replaced_at.0.saturating_sub(margin.as_millis().try_into().unwrap_or(1)));
+        ui.say(&format!(
+            "warning: {id} was also deleted at {}{}. For that data, add `--at {before}`",
+            older.replaced_at,
+            size(older)
+        ))?;
+    }
+    Ok(())
+}
+
+/// Lists the volumes whose data of this time is kept, each with that data.
+async fn data_at(
+    api: &Api,
+    kept: &[ReplacedData],
+    project: &ProjectName,
+    at: Timestamp,
+) -> Result<Vec<(VolumeId, Option<ReplacedData>)>, CliError> {
+    let state = api.project_state(project).await?;
+    let mut ids = BTreeSet::new();
+    ids.extend(kept.iter().filter(|data| data.replaced_at > at).filter_map(|data| data.volume.clone()));
+    let deleted = state.iter().flat_map(|state| &state.deleted_volumes).filter(|(_, since)| **since > at);
+    ids.extend(deleted.map(|(name, _)| VolumeId::new(project, name)));
+
+    let mut all = vec![];
+    for id in ids {
+        // Unlike the list of all volumes, this fails if the volume's node doesn't answer.
+        let copies = api.call(REPLACED, &id, &()).await?.into_iter();
+        all.push((
+            id,
+            copies.filter(|it| !it.standby && it.replaced_at > at).min_by_key(|it| it.replaced_at),
+        ));
+    }
+    Ok(all)
+}
+
 /// Takes the volume that a later deploy has created to the node that has the deleted data, because a revert copies nothing.
 async fn move_to(ui: &mut Ui<'_>, api: &Api, id: &VolumeId, node: &NodeName) -> Result<(), CliError> {
     let volumes = api.volumes().await?;
@@ -86,7 +152,7 @@ async fn move_to(ui: &mut Ui<'_>, api: &Api, id: &VolumeId, node: &NodeName) -> 
     follow(ui, api, id, api.call(BEGIN, id, &request).await?).await.map(drop)
 }
 
-async fn existing_volumes(api: &Api, project: &ProjectName) -> Result<Vec<VolumeId>, CliError> {
+pub(super) async fn existing_volumes(api: &Api, project: &ProjectName) -> Result<Vec<VolumeId>, CliError> {
     let volumes = api.volumes().await?;
     Ok(volumes.iter().filter(|it| it.project == *project && !it.deleted).map(Volume::id).collect())
 }
@@ -123,61 +189,6 @@ async fn last_deletion(
     Ok(all)
 }
 
-pub(super) async fn restore(
-    ui: &mut Ui<'_>,
-    api: &Api,
-    project: &ProjectName,
-    node: Option<NodeName>,
-    yes: bool,
-) -> Result<(), CliError> {
-    let existing = existing_volumes(api, project).await?;
-    let mut backups = stored(ui, api).await?;
-    backups.retain(|backup| backup.latest && backup.volume.as_ref().is_some_and(|id| id.project == *project));
-    if backups.is_empty() {
-        return Err(CliError::new(Exit::Failed, format!("the store has no backup of a volume of {project}"))
-            .hint("`mill volume backups` lists the backups"));
-    }
-
-    for StoredBackup { id, volume, at, .. } in &backups {
-        volume
-            .iter()
-            .try_for_each(|volume| ui.say(&format!("{volume}: the backup {} from {at}", short_id(id))))?;
-    }
-    for id in existing.iter().filter(|id| backups.iter().all(|it| it.volume.as_ref() != Some(id))) {
-        ui.say(&format!("warning: {id} has no backup, and keeps its present data"))?;
-    }
-    if backups.iter().flat_map(|it| &it.volume).any(|id| existing.contains(id)) {
-        ui.confirm("Replace all files in these volumes by their backups?", yes)?;
-    }
-
-    // The oldest set comes first, because a later one may have some of its volumes too. A set is restored through one of its
-    // missing volumes, or the cluster would leave those out.
-    backups.sort_by_key(|it| (it.at, it.volume.as_ref().is_some_and(|id| existing.contains(id))));
-    let mut restored = BTreeSet::new();
-    let mut done = vec![];
-    for (id, backup) in backups.iter().filter_map(|it| Some((it.volume.as_ref()?, it))) {
-        if restored.contains(&(backup.at, id.name.clone())) {
-            continue;
-        }
-        let is_new = !existing.iter().any(|other| other == id || backup.with.contains(&other.name));
-        let request = TransferRequest {
-            backup: Some(backup.id.clone()),
-            together: true,
-            node: node.clone().filter(|_| is_new),
-            ..request(TransferKind::Restore)
-        };
-        let attempt = async { follow(ui, api, id, api.call(BEGIN, id, &request).await?).await };
-        let transfer = attempt.await.map_err(|error| {
-            done.iter()
-                .map(|it| format!("restored before that: {}", names(it)))
-                .fold(error, CliError::because)
-        })?;
-        restored.extend(transfer.volumes.iter().map(|name| (backup.at, name.clone())));
-        done.push(transfer);
-    }
-    answer(ui, &done, "restored")
-}
-
-fn answer(ui: &mut Ui<'_>, done: &Vec<Transfer>, verb: &str) -> Result<(), CliError> {
+pub(super) fn answer(ui: &mut Ui<'_>, done: &Vec<Transfer>, verb: &str) -> Result<(), CliError> {
     ui.answer(done, |done, _| done.iter().map(|it| format!("{verb} {} on {}\n", names(it), it.to)).collect())
 }

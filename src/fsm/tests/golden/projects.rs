@@ -159,7 +159,8 @@ fn undoes_a_purge(author: &mut Author) {
     author.writes(4, Command::SetSecret { secret: secret.clone(), sealed: vec![7; 8], by: by.clone() });
 
     let purge = Command::PurgeProject { project: project.clone(), by, keeps_secrets: false };
-    for command in [purge.clone(), DataCommand::RestoreSecrets(project.clone()).into(), purge] {
+    let settings = DataCommand::RestoreProject(project.clone()).into();
+    for command in [purge.clone(), DataCommand::RestoreSecrets(project.clone()).into(), settings, purge] {
         author.writes(4, command);
     }
     let first: VolumeId = "undone/a".parse().unwrap();
@@ -195,7 +196,12 @@ pub(super) fn renews_a_volume(author: &mut Author) {
     let service = ServiceSpec::new(name(0), "r.test/app:v1".parse().unwrap());
     let target = ProjectSpec { name: id.project.clone(), services: vec![service], tasks: vec![] };
     let backups = [(id.name.clone(), "ab".repeat(32))].into();
-    let new = NewDeploy { renewed: [name(0)].into(), backups, ..deploy(DeployKind::Deploy, target) };
+    let new = NewDeploy {
+        renewed: [name(0)].into(),
+        backups,
+        awaited_backups: ["data".parse().unwrap()].into(),
+        ..deploy(DeployKind::Deploy, target)
+    };
     author.writes(author.cluster.time.0 + 1, Command::BeginDeploy(new));
     finish(author, &id.project);
     assert!(author.cluster.volumes[&id].is_deleted);
