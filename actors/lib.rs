@@ -37,6 +37,7 @@ pub mod raft;
 pub mod recipient;
 mod reconciler;
 pub mod recorder;
+pub mod rehearsal;
 pub mod remote_agent;
 pub mod rpc;
 pub mod runtime_probe;

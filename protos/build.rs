@@ -11,6 +11,7 @@ fn main() -> Result<()> {
         "domain",
         "image_update",
         "notify",
+        "rehearsal",
         "timeline",
         "volume",
         "state",

@@ -5,11 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mill_control::image_updates::{UpdateEffect, UpdateRefusal, WatchedTag, watched_tags};
+use mill_control::rehearsal::RehearsedDeploy;
 use mill_drivers::error_chain;
 use mill_drivers::images::{ImageConfig, PullError};
 use mill_fsm::image_update::{ImageCheck, NewerImage, UpdateStage};
-use mill_fsm::{Cluster, Command, DataCommand, Rejected};
-use mill_model::limits::PROBLEM_CHARS_MAX;
+use mill_fsm::rehearsal::Cause;
+use mill_fsm::{Cluster, Command, DataCommand, DataRefusal, DeployKind, Rejected};
+use mill_model::limits::{PROBLEM_CHARS_MAX, VOLUME_REASON_CHARS_MAX};
 use mill_model::text::cut;
 use mill_model::{Digest, Failure, ImageRef, ServiceSpec, Timestamp};
 use tokio::time::{Instant, sleep, timeout};
@@ -18,6 +20,7 @@ use tracing::info;
 use crate::kit::{Job, JobError, JobResult};
 use crate::member::JobContext;
 use crate::raft::{CommitError, ProposeError};
+use crate::rehearsal::{BeginError, begin_unattended};
 
 /// Interval between two looks at the schedules and the backups. It adds to the writes that the backup before a deploy lacks.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
@@ -162,6 +165,13 @@ impl ImageUpdates {
         let (commands, stage) = match effect {
             UpdateEffect::Check => return Ok(()),
             UpdateEffect::Record(stage) => (vec![], Some(stage)),
+            UpdateEffect::Rehearse(image) => match self.rehearse(cluster, watched, image).await {
+                Ok(command) => (vec![command], None),
+                Err(error) => {
+                    let reason = cut(error_chain(&error), VOLUME_REASON_CHARS_MAX);
+                    (vec![], Some(UpdateRefusal::Rehearsal(reason).into()))
+                }
+            },
             UpdateEffect::BackUp(volumes) => {
                 let requests = volumes.into_iter().map(|id| DataCommand::RequestBackup(id).into());
                 (requests.collect(), Some(UpdateStage::BackingUp { since: cluster.time }))
@@ -182,7 +192,9 @@ impl ImageUpdates {
             match self.context.log.propose(command).await {
                 Ok(_) => {}
                 // Another deploy came first, such as that of the project's other tag. The update waits for its end.
-                Err(CommitError::Refused(ProposeError::Rejected(Rejected::DeployUnderWay(_)))) => {
+                Err(CommitError::Refused(ProposeError::Rejected(
+                    Rejected::DeployUnderWay(_) | Rejected::Data(DataRefusal::CopyExists(_)),
+                ))) => {
                     return Ok(());
                 }
                 Err(error) if error.is_rejection() => {
@@ -196,6 +208,22 @@ impl ImageUpdates {
             Some(stage) => self.record_stage(watched, stage).await,
             None => Ok(()),
         }
+    }
+
+    async fn rehearse(
+        &self,
+        cluster: &Cluster,
+        watched: &WatchedTag<'_>,
+        image: ImageRef,
+    ) -> Result<Command, BeginError> {
+        let (target, kept) = watched.project.with_image(&image);
+        let deploy = RehearsedDeploy {
+            cause: Cause::Update(image),
+            target: Arc::new(target),
+            kind: DeployKind::Deploy,
+            kept,
+        };
+        begin_unattended(&self.context.node, cluster, &deploy).await
     }
 
     async fn record_stage(&self, watched: &WatchedTag<'_>, stage: UpdateStage) -> Result<(), JobError> {

@@ -19,6 +19,7 @@ mod store_prune;
 mod store_verification;
 mod timeline;
 mod unseal;
+mod verified_starts;
 mod volume_recovery;
 
 use crate::kit::{Actor, ActorContext, ChildError};
@@ -45,5 +46,6 @@ pub fn start(ctx: &ActorContext<impl Actor>, context: &JobContext) -> Result<(),
     context.spawn(ctx, "store-verification", store_verification::StoreVerification)?;
     context.spawn(ctx, "timeline", timeline::TimelineRecorder)?;
     context.spawn(ctx, "unseal", unseal::Unseal::new)?;
+    context.spawn(ctx, "verified-starts", verified_starts::VerifiedStarts)?;
     context.spawn(ctx, "volume-recovery", volume_recovery::VolumeRecovery)
 }

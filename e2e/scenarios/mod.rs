@@ -67,6 +67,7 @@ mod random_kills;
 mod recovery;
 mod refusals;
 mod registries;
+mod rehearsals;
 mod rolling;
 mod routes;
 mod secrets;
@@ -145,6 +146,7 @@ pub const QUICK: &[Scenario] = &[routes::ROUTES, secrets::SECRETS, formation::FO
 pub const CORE: &[Scenario] = &[
     backups::SHOP_RETURNS,
     own_data::NOTES,
+    rehearsals::REHEARSAL,
     like_docker::COMMANDS,
     systemd::SYSTEMD,
     availability::ANY_SERVER,

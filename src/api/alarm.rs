@@ -4,6 +4,11 @@ use mill_model::Advice;
 
 use crate::{backups, notify, provider, seal, volumes};
 
+const LOG_TROUBLE: Advice = Advice::mend(
+    "the data directory's disk is full, read-only or failing: containers keep running, but writes are refused",
+    "free disk space, remount the disk writable, or check `dmesg`; the node recovers automatically once it can write",
+);
+
 const PUBLIC_DATABASE: Advice = Advice::mend(
     "anyone who reaches a node can connect to the database",
     "close it with `mill up --close-port SERVICE:PORT`, or confirm it with `--open-port SERVICE:PORT`",
@@ -101,6 +106,8 @@ pub enum Alarm {
     StoreDirectory,
     /// The scheduled verification couldn't read a backup.
     Verification,
+    /// A verification couldn't start a project from its backups.
+    BackupStart,
     /// Two living nodes don't reach each other.
     Apart,
     /// The container runtime of a node doesn't answer.
@@ -173,7 +180,7 @@ pub enum Alarm {
     ImageCheck,
 }
 
-mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, StoreBackup, BackupShrunk, BackupsStopped, Store, StoreDirectory, Verification, Apart, Runtime, VolumeFull, VolumeCritical, VolumeMissing, VolumeDamaged, VolumeSetAside, VolumeWaits, VolumeStuck, Standby, VolumeUnconfirmed, VolumeDiverged, FileServer, Sealed, DiskFilling, DiskFull, PasswordExpires, ClockSet, Notification, Shipping, PublicDatabase, ContainerPaths, NetworkOverlap, TokenExpires, CaExpires, AppArmor, JobStuck, DockerTwin, Mirror, Availability, Domain, Restored, AdoptionUnfinished, ImageUpdate, ImageCheck);
+mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, StoreBackup, BackupShrunk, BackupsStopped, Store, StoreDirectory, Verification, BackupStart, Apart, Runtime, VolumeFull, VolumeCritical, VolumeMissing, VolumeDamaged, VolumeSetAside, VolumeWaits, VolumeStuck, Standby, VolumeUnconfirmed, VolumeDiverged, FileServer, Sealed, DiskFilling, DiskFull, PasswordExpires, ClockSet, Notification, Shipping, PublicDatabase, ContainerPaths, NetworkOverlap, TokenExpires, CaExpires, AppArmor, JobStuck, DockerTwin, Mirror, Availability, Domain, Restored, AdoptionUnfinished, ImageUpdate, ImageCheck);
 
 impl Alarm {
     pub const fn as_str(self) -> &'static str {
@@ -191,6 +198,7 @@ impl Alarm {
             Self::Store => "the backup store has a problem",
             Self::StoreDirectory => "a node can't use the backup directory",
             Self::Verification => "a backup has failed its verification",
+            Self::BackupStart => "a project hasn't started from its backups",
             Self::Apart => "two nodes don't reach each other",
             Self::Runtime => "a node's containerd doesn't answer",
             Self::VolumeFull => "a volume is nearly full",
@@ -245,6 +253,7 @@ impl Alarm {
             Self::Store => "backup_store",
             Self::StoreDirectory => "backup_directory",
             Self::Verification => "backup_verification",
+            Self::BackupStart => "backup_start",
             Self::Apart => "nodes_apart",
             Self::Runtime => "runtime",
             Self::VolumeFull | Self::VolumeCritical => "volume_full",
@@ -307,10 +316,7 @@ impl Alarm {
     /// Returns the meaning of the state, and advice for the user.
     pub const fn advice(self) -> Advice {
         match self {
-            Self::LogTrouble => Advice::mend(
-                "the data directory's disk is full, read-only or failing: containers keep running, but writes are refused",
-                "free disk space, remount the disk writable, or check `dmesg`; the node recovers automatically once it can write",
-            ),
+            Self::LogTrouble => LOG_TROUBLE,
             Self::NoLeader => Advice::mend(
                 "containers keep running, but writes are refused",
                 "if this lasts more than a few seconds, run `mill doctor` and `journalctl -u mill` on the node",
@@ -344,6 +350,7 @@ impl Alarm {
             Self::Store => backups::STORE_DAMAGED,
             Self::StoreDirectory => backups::DIRECTORY_NOT_SHARED,
             Self::Verification => backups::VERIFICATION_FAILED,
+            Self::BackupStart => crate::rehearsals::START_FAILED,
             Self::VolumeMissing => volumes::VOLUME_MISSING,
             Self::VolumeDamaged => volumes::VOLUME_DAMAGED,
             Self::VolumeSetAside => volumes::VOLUME_SET_ASIDE,

@@ -82,7 +82,7 @@ pub(crate) const BACKUP_SHRUNK: Advice = Advice::mend(
 
 pub(crate) const BACKUPS_STOPPED: Advice = Advice::mend(
     "earlier backups are intact, but newer data isn't saved",
-    "deploy the volume with its former schedule; if the change is intended, run `mill backup dismiss VOLUME` as an admin",
+    "deploy the volume with its former schedule, and run `mill backup now`; if the change is intended, run `mill backup dismiss VOLUME` as an admin",
 );
 
 pub(crate) const DIRECTORY_NOT_SHARED: Advice = Advice::mend(
@@ -164,6 +164,9 @@ pub struct StoreSchedule {
     pub protected_days: Option<u32>,
     /// Cron expression or `never`, for reading the latest backups in full.
     pub verification: String,
+    /// The projects that each verification starts from their backups, in a sealed copy.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub rehearsed: Vec<ProjectName>,
     /// The time zone of both schedules, such as `Europe/Berlin`.
     pub time_zone: String,
 }
@@ -182,6 +185,8 @@ pub struct ScheduleChange {
     pub protected_days: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub verification: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rehearsed: Option<Vec<ProjectName>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub time_zone: Option<String>,
 }

@@ -57,6 +57,7 @@ pub mod pulling;
 pub mod rebalance;
 pub mod recovery;
 pub mod registries;
+pub mod rehearsals;
 pub mod routes;
 pub mod seal;
 pub mod secrets;

@@ -31,6 +31,7 @@ static RESOURCES: &[&[Route]] = &[
     transfers::ROUTES,
     standbys::ROUTES,
     backups::ROUTES,
+    crate::rehearsals::ROUTES,
     provider::ROUTES,
     images::ROUTES,
     layers::ROUTES,

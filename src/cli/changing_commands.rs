@@ -64,6 +64,7 @@ const SETTING_COMMANDS: [(&str, &[&str]); 3] = [
             "keep_weekly",
             "keep_monthly",
             "protect_days",
+            "rehearse",
             "verify",
         ],
     ),

@@ -221,7 +221,8 @@ impl Page {
         if let Some(policy) = &service.auto_update {
             let schedule = Some(format!("schedule={}", text(&policy.schedule)));
             let zone = policy.time_zone.as_ref().map(|zone| format!("time-zone={}", text(zone)));
-            self.properties("auto-update", Some(text(policy.action.word())), [schedule, zone]);
+            let rehearse = policy.rehearse.then(|| "rehearse=#true".to_owned());
+            self.properties("auto-update", Some(text(policy.action.word())), [schedule, zone, rehearse]);
         }
         self.depends_on(
             &service.depends_on,

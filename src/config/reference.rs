@@ -5,9 +5,11 @@ use std::fmt::Write as _;
 use self::reach::{ALLOW, LISTEN, ROUTE};
 use crate::options::OPTIONS;
 
+mod backup;
 mod reach;
 mod suggest;
 
+pub(crate) use self::backup::VOLUME_BACKUP;
 pub(crate) use self::suggest::suggest;
 
 /// A node or field of the grammar.
@@ -351,24 +353,6 @@ const STANDBY: &[Field] = &[
     field("node", "a node name", "Node for the copy. While the volume itself is on this node, Mill chooses another.", "node=\"node-3\"").default("the eligible node with the most free memory"),
 ];
 
-pub(crate) const VOLUME_BACKUP: Field = field("backup", "nested fields", "Scheduled backups of a service's volume to the cluster's backup store (`mill backup store set`). Changing these settings restarts nothing.", "backup schedule=\"0 3 * * *\" keep=14").with(BACKUP);
-
-const BACKUP: &[Field] = &[
-    field("schedule", "a cron expression", "Cron schedule. Missed backups result in one late backup. `never` excludes the volume from the default schedule.", "schedule=\"0 3 * * *\"").default(REQUIRED),
-    SCHEDULE[0],
-    field("keep", COUNT, "Number of most recent backups to keep. Scheduled backups are counted apart from requested ones. A lower number applies only to later backups. With tiers, the number may be left out, and is then 1.", "keep=30").default("14").with(TIERS),
-    field("before", "a command for `/bin/sh`", "Command to run in the container before the backup. If the command fails, the backup fails.", "before=\"pg_dumpall -U postgres > /var/lib/postgresql/data/dump.sql\""),
-    field("pause", FLAG, "Take a point-in-time copy, as a database needs. Mill pauses the containers to take a snapshot of a volume with a size, or to copy the last changes of other volumes. With `#false`, files are read while they change.", "pause=#false").default("`#true`"),
-    field("all-volumes", FLAG, "Also save the service's volumes that have no `backup`, at the same instant. Volumes that have one are always saved together, unless they set `pause=#false`.", "all-volumes=#false").default("`#true`"),
-];
-
-const TIERS: &[Field] = &[
-    field("hourly", COUNT, "Also keep the first scheduled backup of this many hours.", "hourly=24"),
-    field("daily", COUNT, "Also keep the first scheduled backup of this many days.", "daily=7"),
-    field("weekly", COUNT, "Also keep the first scheduled backup of this many weeks.", "weekly=4"),
-    field("monthly", COUNT, "Also keep the first scheduled backup of this many months.", "monthly=12"),
-];
-
 const SECRETS: &[Field] = &[
     field("path", "a path", "Path of the file in the container.", "path=\"/run/secrets/tls.key\"")
         .default(REQUIRED),
@@ -407,6 +391,13 @@ const AUTO_UPDATE: &[Field] = &[
     )
     .default("0 4 * * *"),
     SCHEDULE[0],
+    field(
+        "rehearse",
+        FLAG,
+        "With `deploy`: deploy a newer image only after it has passed a rehearsal on the latest backups.",
+        "rehearse=#true",
+    )
+    .default("`#false`"),
 ];
 
 const PLACES: &[Field] = &[

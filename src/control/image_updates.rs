@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mill_fsm::image_update::{ImageCheck, NewerImage, UpdateStage};
+use mill_fsm::rehearsal::Cause;
 use mill_fsm::{Cluster, Project, StepReason};
 use mill_model::adoption::AdoptionStage;
 use mill_model::names::VolumeName;
@@ -44,6 +45,8 @@ pub struct WatchedTag<'a> {
 pub enum UpdateEffect {
     /// Resolve the tag.
     Check,
+    /// Begin the rehearsal of this image.
+    Rehearse(ImageRef),
     /// Request these backups, and record that.
     BackUp(Vec<VolumeId>),
     /// Holds the ids of the backups.
@@ -72,7 +75,9 @@ pub enum UpdateRefusal {
     UnsavedMount(String),
     #[error("the backup of {0} failed: {1}")]
     BackupFailed(VolumeId, String),
-    #[error("another deploy or a backup took too long")]
+    #[error("its rehearsal has failed: {0}")]
+    Rehearsal(String),
+    #[error("another deploy, a rehearsal or a backup took too long")]
     TooLate,
     #[error("it has another `{0}` than the present image")]
     OtherSettings(&'static str),
@@ -164,7 +169,32 @@ impl<'a> WatchedTag<'a> {
             UpdateStage::BackingUp { since } if self.project.changed_at <= since => {
                 Ok(backups_since(cluster, &volumes, since)?.map(UpdateEffect::Deploy))
             }
-            _ => Ok(Some(UpdateEffect::BackUp(volumes))),
+            _ => self.after_rehearsal(cluster, newer, UpdateEffect::BackUp(volumes)),
+        }
+    }
+
+    /// The rehearsal comes before the backups, so that those lack only the last moments before the deploy.
+    fn after_rehearsal(
+        &self,
+        cluster: &Cluster,
+        newer: &NewerImage,
+        next: UpdateEffect,
+    ) -> Result<Option<UpdateEffect>, UpdateRefusal> {
+        if !self.services.iter().filter_map(|spec| spec.auto_update.as_ref()).any(|policy| policy.rehearse) {
+            return Ok(Some(next));
+        }
+        let image = self.tag.pinned(newer.to.clone());
+        let since = self.last_check().map(|check| check.at).unwrap_or_default().max(self.project.changed_at);
+        let own = cluster.rehearsals.get(&self.project.name);
+        match own
+            .filter(|it| it.cause == Cause::Update(image.clone()) && it.begun_at >= since)
+            .map(|it| &it.end)
+        {
+            Some(Some(end)) => {
+                end.failure.clone().map_or(Ok(Some(next)), |it| Err(UpdateRefusal::Rehearsal(it)))
+            }
+            _ if cluster.has_copy(&self.project.name) => Ok(None),
+            _ => Ok(Some(UpdateEffect::Rehearse(image))),
         }
     }
 

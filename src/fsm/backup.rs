@@ -6,7 +6,7 @@ use std::sync::Arc;
 use mill_model::names::VolumeName;
 use mill_model::retention::Tiers;
 use mill_model::spec::BackupPolicy;
-use mill_model::{Bytes, Timestamp, VolumeId};
+use mill_model::{Bytes, ProjectName, Timestamp, VolumeId};
 
 use crate::cluster::Cluster;
 use crate::project::Service;
@@ -42,6 +42,8 @@ pub struct StoreSchedule {
     pub tiers: Tiers,
     /// Days for which each day's first backup of a volume stays, whatever its config says. `None`: no admin has chosen.
     pub protected_days: Option<u32>,
+    /// The projects that each verification starts from their backups.
+    pub rehearsed: BTreeSet<ProjectName>,
     pub set_at: Timestamp,
 }
 

@@ -40,6 +40,7 @@ use crate::project::Project;
 use crate::purge::{Purge, PurgedProject};
 use crate::rebalance::Rebalance;
 use crate::recovery::VolumeRecovery;
+use crate::rehearsal::{Rehearsal, RehearsalEnd};
 use crate::retained_secret::RetainedSecret;
 use crate::secret::Secret;
 use crate::shipping::Shipping;
@@ -102,6 +103,10 @@ pub struct Cluster {
     pub mirrors: OrdMap<MirrorId, Mirror>,
     pub backup_store: Option<BackupStore>,
     pub backup_watches: OrdMap<VolumeId, BackupWatch>,
+    /// The last rehearsal of each project.
+    pub rehearsals: OrdMap<ProjectName, Rehearsal>,
+    /// The result of each project's last rehearsal for a verification.
+    pub verified_starts: OrdMap<ProjectName, RehearsalEnd>,
     pub(crate) epochs: Epochs,
     pub recovery: VolumeRecovery,
     /// True for a test restore, which must not affect its original or what that uses.
@@ -209,6 +214,8 @@ impl Default for Cluster {
             mirrors: OrdMap::new(),
             backup_store: None,
             backup_watches: OrdMap::new(),
+            rehearsals: OrdMap::new(),
+            verified_starts: OrdMap::new(),
             epochs: Epochs::default(),
             recovery: VolumeRecovery::default(),
             is_rehearsal: false,

@@ -35,6 +35,7 @@ use crate::notify::NotifyCommand;
 use crate::presence::PresenceReport;
 use crate::project_change::{NewDeploy, ProjectChange};
 use crate::rebalance::RebalanceEnd;
+use crate::rehearsal::RehearsalStep;
 use crate::rejected::Rejected;
 use crate::shipping::Shipping;
 use crate::standby::StandbyStep;
@@ -230,6 +231,8 @@ pub enum Command {
     },
     /// Stops a preview that has expired, or purges it once it has stopped. Changes nothing if a deploy has renewed it.
     ExpireProject(ProjectName),
+    /// Begins or advances the rehearsal of a project.
+    Rehearse(ProjectName, RehearsalStep),
     /// Turns a project's maintenance page on or off.
     SetMaintenance(ProjectName, Option<Arc<Maintenance>>),
     /// Records an image that a node has received, and forgets old versions of it.

@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use mill_model::names::VolumeName;
-use mill_model::{DeployId, Digest, ImageRef, ProjectName, Timestamp, WorkloadName};
+use mill_model::{DeployId, Digest, ImageRef, ProjectName, ProjectSpec, Timestamp, WorkloadName};
 
-use crate::{ApplyResult, Cluster, CommandOutput, DeployKind, NewDeploy, Outcome, Rejected};
+use crate::{ApplyResult, Cluster, CommandOutput, DeployKind, NewDeploy, Outcome, Project, Rejected};
 
 /// The author that history and events show.
 const AUTHOR: &str = "auto-update";
@@ -54,6 +54,21 @@ pub struct ImageAttempt {
     pub deploy: DeployId,
 }
 
+impl Project {
+    /// Returns its config with this image for all users of the image's tag, and the services and tasks that stay as they are.
+    pub fn with_image(&self, image: &ImageRef) -> (ProjectSpec, BTreeSet<WorkloadName>) {
+        let mut target = self.spec();
+        let tag = image.unpinned();
+        let mut kept = BTreeSet::new();
+        let others = target.workloads().filter(|(_, container, _)| container.image.unpinned() != tag);
+        kept.extend(others.map(|(name, ..)| name.clone()));
+        for container in target.containers_mut().filter(|container| container.image.unpinned() == tag) {
+            container.image = image.clone();
+        }
+        (target, kept)
+    }
+}
+
 impl Cluster {
     /// Keeps the earlier attempt, and forgets the tags that the project no longer has.
     pub(crate) fn record_image_check(
@@ -93,20 +108,13 @@ impl Cluster {
         let NewerImage { from, to, .. } = newer.clone();
         check.attempt = Some(ImageAttempt { digest: to.clone(), deploy: self.next_deploy });
 
-        let mut target = project.spec();
         let old = tag.pinned(from);
-        if target.services.iter().all(|service| service.container.image != old) {
+        if project.services.values().all(|service| service.spec.container.image != old) {
             return Err(changed());
         }
-        let services = target.services.iter_mut().map(|it| (&it.name, &mut it.container));
-        let all = services.chain(target.tasks.iter_mut().map(|it| (&it.name, &mut it.container)));
+        let (target, kept) = project.with_image(&tag.pinned(to));
         let mut updated = BTreeSet::new();
-        for (name, container) in all.filter(|(_, container)| container.image.unpinned() == *tag) {
-            container.image = tag.pinned(to.clone());
-            updated.insert(name.clone());
-        }
-        let mut kept = BTreeSet::new();
-        kept.extend(target.workloads().map(|(name, ..)| name.clone()).filter(|name| !updated.contains(name)));
+        updated.extend(target.workloads().map(|(name, ..)| name.clone()).filter(|name| !kept.contains(name)));
 
         let release = project.history.iter().rfind(|past| past.outcome == Outcome::Succeeded);
         let commit = release.and_then(|past| self.deploys.get(&past.deploy)?.commit.clone());

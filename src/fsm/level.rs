@@ -342,6 +342,9 @@ pub const EARLIER_SERVERS: u32 = 29;
 /// The first level at which backups have tiers and a floor, the state watches them, and secrets are kept for them.
 pub const BACKUP_HISTORY: u32 = 29;
 
+/// The first level at which a project can be rehearsed. Nodes below it would run its copy without a seal.
+pub const REHEARSALS: u32 = 29;
+
 /// The first level at which the state records purges.
 pub const PURGE_RECORDS: u32 = 28;
 

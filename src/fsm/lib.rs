@@ -43,6 +43,7 @@ pub mod quota;
 pub mod rebalance;
 pub mod recovery;
 pub mod registry_copy;
+pub mod rehearsal;
 pub mod rejected;
 pub mod renewal;
 pub mod retained_secret;

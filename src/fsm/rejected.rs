@@ -263,6 +263,10 @@ pub enum DataRefusal {
     Overtaken,
     #[error("the volume `{0}` is a copy from another environment, and isn't cleaned yet")]
     Uncleaned(VolumeId),
+    #[error("the project `{0}` exists")]
+    CopyExists(ProjectName),
+    #[error("`{0}` is the sealed copy of a rehearsal")]
+    SealedCopy(ProjectName),
     #[error("the cluster has no store for backups")]
     NoStore,
     #[error("the cluster has no provider for cloud volumes")]

@@ -47,7 +47,8 @@ impl Cluster {
         for number in new.versions.keys() {
             self.retained_secrets.remove(&pin(number));
         }
-        let retains = self.level >= BACKUP_HISTORY && self.backup_store.is_some();
+        let is_copy = id.scope.project().is_some_and(|project| self.rehearsal_in(project).is_some());
+        let retains = self.level >= BACKUP_HISTORY && self.backup_store.is_some() && !is_copy;
         if retains && let Some(old) = self.secrets.get(id) {
             for (number, version) in old.versions.iter().filter(|(it, _)| !new.versions.contains_key(*it)) {
                 let retained = RetainedSecret { version: version.clone(), retired_at: self.time };

@@ -101,6 +101,11 @@ impl Cluster {
         self.retained_secrets =
             kept(&self.retained_secrets, |pin, _| pin.secret.scope.project().is_none_or(sees));
         self.backup_watches = kept(&self.backup_watches, |id, _| sees(&id.project));
+        self.rehearsals = kept(&self.rehearsals, |name, _| sees(name));
+        self.verified_starts = kept(&self.verified_starts, |name, _| sees(name));
+        if let Some(store) = &mut self.backup_store {
+            store.schedule.rehearsed.retain(sees);
+        }
         self.addresses = kept(&self.addresses, |workload, _| sees(&workload.project));
         self.former_addresses =
             self.former_addresses.iter().filter(|(workload, _)| sees(&workload.project)).cloned().collect();

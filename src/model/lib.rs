@@ -46,6 +46,7 @@ mod project_pattern;
 pub mod pushed_image;
 pub mod random;
 pub mod reboot;
+mod rehearsal;
 pub mod resources;
 mod retained_log;
 pub mod retention;

@@ -22,10 +22,12 @@ pub enum PatternError {
 }
 
 impl ProjectPattern {
+    /// The copy in which a project is rehearsed counts as that project.
     pub fn matches(&self, project: &ProjectName) -> bool {
+        let owner = project.rehearsed().unwrap_or(project.as_str());
         match self.0.strip_suffix('*') {
-            Some(prefix) => project.as_str().starts_with(prefix),
-            None => self.0 == project.as_str(),
+            Some(prefix) => owner.starts_with(prefix),
+            None => self.0 == owner || self.0 == project.as_str(),
         }
     }
 

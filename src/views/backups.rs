@@ -31,6 +31,7 @@ pub(crate) fn notes(cluster: &Cluster, now: Timestamp) -> Vec<String> {
         .chain(pending)
         .chain(failures)
         .chain(unprotected_note(cluster, now))
+        .chain(crate::rehearsals::notes(cluster))
         .chain(mounts_note(cluster))
         .chain(cluster.volumes.keys().filter_map(|id| long_pause(cluster, id)).take(VOLUMES_NAMED))
         .collect()

@@ -115,7 +115,11 @@ fn service(spec: &ServiceSpec) -> Fields {
     fields.maybe("update promote-after", promote_after.map(time));
     if let Some(policy) = &spec.auto_update {
         let zone = policy.time_zone.as_deref().unwrap_or("UTC");
-        fields.set("auto-update", format!("{} at {} ({zone})", policy.action.word(), policy.schedule));
+        let rehearsal = if policy.rehearse { ", after a rehearsal" } else { "" };
+        fields.set(
+            "auto-update",
+            format!("{} at {} ({zone}){rehearsal}", policy.action.word(), policy.schedule),
+        );
     }
     fields.list("depends-on", spec.depends_on.iter().map(ToString::to_string));
     fields.list("depends-on until started", spec.awaits_start.iter().map(ToString::to_string));
@@ -190,6 +194,7 @@ fn container(spec: &ContainerSpec) -> Fields {
     fields.set("stop drain", time(spec.stop.drain));
     fields.maybe("priority", spec.options.preview.then_some("preview"));
     fields.maybe("lease", spec.options.lease.then_some("stops without its daemon or a quorum"));
+    fields.maybe("sealed", spec.options.sealed.then_some("reaches only its project"));
     fields.maybe("generation", (spec.options.generation > 0).then(|| spec.options.generation.to_string()));
     describe_options(&spec.options).for_each(|(name, value)| fields.set(name, value));
     fields

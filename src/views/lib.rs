@@ -29,6 +29,7 @@ pub mod project_state;
 pub mod projects;
 mod readiness;
 pub mod redaction;
+pub mod rehearsals;
 pub mod risks;
 pub mod services;
 pub mod standbys;

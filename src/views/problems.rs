@@ -13,6 +13,7 @@ use super::warnings::{self, Warning};
 use super::{View, deploys, failures, nodes, services, why};
 
 /// The problems that every node knows of.
+/// The failures of a rehearsal's copy are its result, and no problem.
 pub fn of_cluster(view: &View<'_>, now: Timestamp) -> Vec<Problem> {
     let down = nodes::nodes(view).into_iter().filter(|node| node.state == NodeState::Down);
     let down = down.map(|node| of_down_node(view.cluster, &node));
@@ -21,6 +22,7 @@ pub fn of_cluster(view: &View<'_>, now: Timestamp) -> Vec<Problem> {
     down.chain(warnings::of_cluster(view, now).into_iter().map(of_warning))
         .chain(services)
         .chain(deploys)
+        .filter(|problem| problem.project.as_ref().is_none_or(|it| view.cluster.rehearsal_in(it).is_none()))
         .collect()
 }
 

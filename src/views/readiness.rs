@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use mill_api::services::Readiness;
-use mill_fsm::{Alloc, Runnable};
-use mill_model::spec::defaults::HEALTH_START_PERIOD;
+pub(crate) use mill_control::health::has_succeeded;
+use mill_fsm::Alloc;
 use mill_model::{AllocStatus, Phase};
 
 use crate::{View, count};
@@ -18,20 +18,8 @@ pub(crate) fn of(view: &View<'_>, wanted: u32, live: &[&Arc<Alloc>]) -> Readines
     live.iter().map(|alloc| of_replica(&alloc.status)).max().unwrap_or(Readiness::Unplaced)
 }
 
-/// With Docker's lifecycle, a replica without a check needn't open a port: workers often inherit `expose` from their web service.
 pub(crate) fn counts_as_healthy(view: &View<'_>, alloc: &Alloc) -> bool {
-    let has_no_check = || {
-        let runnable = view.cluster.runnables.get(&alloc.version.hash);
-        matches!(runnable, Some(Runnable::Service(spec)) if spec.health.is_none() && spec.container.follows_docker())
-    };
-    match alloc.status.phase {
-        Phase::Running => view.now.since(alloc.status.since) >= HEALTH_START_PERIOD && has_no_check(),
-        phase => phase == Phase::Healthy,
-    }
-}
-
-pub(crate) fn has_succeeded(alloc: &Alloc) -> bool {
-    alloc.status.phase == Phase::Completed && !alloc.status.is_out_of_restarts()
+    mill_control::health::counts_as_healthy(view.cluster, alloc, view.now)
 }
 
 fn of_replica(status: &AllocStatus) -> Readiness {

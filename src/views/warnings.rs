@@ -104,6 +104,7 @@ pub fn of_cluster(view: &View<'_>, now: Timestamp) -> Vec<Warning> {
             Trouble::Verification(None) => Warning::new(Alarm::Verification, &"cluster", detail),
         });
     }
+    all.extend(crate::rehearsals::warnings(view.cluster));
     all.extend(crate::exposure::public_databases(view.cluster));
     all.extend(crate::missing_data::warnings(view.cluster));
     all.extend(crate::stuck_jobs::warnings(view.cluster, now));

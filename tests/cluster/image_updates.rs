@@ -294,3 +294,29 @@ fn failed_check_names_no_other_image() {
         assert_eq!(names_app, [true, false]);
     });
 }
+
+#[test]
+fn image_is_deployed_only_after_it_has_passed_its_rehearsal() {
+    run_test(async || {
+        let setting = DEPLOY.replace("{schedule", "{rehearse: true, schedule");
+        let project =
+            Project::deployed(&format!("  db: {{APP, restart: always, volumes: ['data:/data'], {setting}}}"))
+                .await;
+        let store = tempfile::tempdir().unwrap();
+        set_store(&project.node.api(), &store).await;
+        for line in ["backup schedule nightly", "backup now"] {
+            project.root.expect(line, Exit::Ok).await;
+        }
+
+        project.node.fakes.containers.script("app", Script { ends: Some((ms(100), 1)), ..Script::default() });
+        project.release('b').await;
+        pass(secs(60)).await;
+        project.reports("image_update", "its rehearsal has failed").await;
+        assert_eq!(project.digests(), "a");
+
+        project.node.fakes.containers.script("app", Script::default());
+        project.release('c').await;
+        pass(secs(60)).await;
+        assert_eq!(project.digests(), "c");
+    });
+}

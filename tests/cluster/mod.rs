@@ -46,6 +46,7 @@ mod project_model;
 mod purge;
 mod random_faults;
 mod recovery;
+mod rehearsals;
 mod replacements;
 mod restarts;
 mod reverts;

@@ -1,5 +1,6 @@
 //! Changes and describes the cluster's own schedules for its backup store.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use mill_api::backups::{self, ScheduleChange, Store, WEEKLY};
@@ -46,6 +47,7 @@ pub(super) fn describe(schedule: &StoreSchedule) -> backups::StoreSchedule {
         keep: if schedule.keep == 0 { BACKUPS_KEPT } else { schedule.keep },
         tiers: schedule.tiers,
         protected_days: schedule.protected_days,
+        rehearsed: schedule.rehearsed.iter().cloned().collect(),
         verification: or_never(&schedule.verification),
         time_zone: schedule.time_zone.as_deref().unwrap_or("UTC").to_owned(),
     }
@@ -53,6 +55,9 @@ pub(super) fn describe(schedule: &StoreSchedule) -> backups::StoreSchedule {
 
 async fn set(Call { server, caller, cluster, .. }: Call, change: ScheduleChange) -> Answer<Store> {
     let present = &cluster.backup_store.as_ref().ok_or_else(|| refused(&DataRefusal::NoStore))?.schedule;
+    for project in change.rehearsed.iter().flatten().filter(|it| !present.rehearsed.contains(it)) {
+        crate::lookup::project(&cluster, project)?;
+    }
     let schedule = changed(present, change, server.now())?;
     let is_set =
         |cluster: &Arc<Cluster>| cluster.backup_store.as_ref().is_none_or(|store| store.schedule == schedule);
@@ -79,7 +84,10 @@ fn changed(present: &StoreSchedule, change: ScheduleChange, now: Timestamp) -> A
         return Err(ApiError::new(Code::BadRequest, format!("`{zone:.64}` isn't a time zone"))
             .hint("use an IANA name such as Europe/Berlin; `timedatectl list-timezones` lists them"));
     }
+    let mut rehearsed = BTreeSet::new();
+    rehearsed.extend(change.rehearsed.unwrap_or(present.rehearsed));
     Ok(StoreSchedule {
+        rehearsed,
         backups: read_expression(change.backups.unwrap_or(present.backups))?,
         verification: read_expression(change.verification.unwrap_or(present.verification))?,
         time_zone: Some(zone),

@@ -59,6 +59,7 @@ pub(super) fn router() -> Router {
         backup_schedule::serve,
         backup_secrets::serve,
         backups::serve,
+        deploys::rehearsals::serve,
         failover::serve,
         certs::serve,
         daemon::serve,

@@ -2,6 +2,7 @@
 
 use mill_api::projects::{self, HistoryEntry, Project, ProjectDeploy, Purge};
 use mill_fsm::Command;
+use mill_fsm::rehearsal::RehearsalStep;
 use mill_model::ProjectName;
 use mill_model::compose::DeployedProject;
 
@@ -41,6 +42,12 @@ async fn latest(Call { cluster, .. }: Call) -> Answer<Vec<ProjectDeploy>> {
 
 async fn purge(call: Call, project: ProjectName) -> Answer<Purge> {
     let Call { server, caller, cluster, .. } = &call;
+    if let Some(rehearsal) = cluster.rehearsals.get(&project).filter(|_| cluster.has_copy(&project)) {
+        let delete = Command::Rehearse(project.clone(), RehearsalStep::DeleteCopy(rehearsal.begun_at));
+        server.propose(&caller.for_part("/rehearsal").doing("rehearsal"), delete).await?;
+        server.reaches(|cluster| !cluster.has_copy(&project)).await;
+    }
+
     // A backup may be useless without the key that encrypts its rows. No one returns to a preview.
     let is_preview = cluster.is_preview(&project);
     let has_secrets = !server.cluster().project_data(&project).secrets.is_empty();

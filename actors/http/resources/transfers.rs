@@ -87,6 +87,13 @@ pub(crate) fn refused(refusal: &DataRefusal) -> ApiError {
         DataRefusal::Uncleaned(_) => {
             (Code::Conflict, "deploy the environment, which runs its `clean-task`".to_owned())
         }
+        DataRefusal::CopyExists(_) => (
+            Code::Overloaded,
+            "repeat the command when the rehearsal has ended, and its copy is deleted".to_owned(),
+        ),
+        DataRefusal::SealedCopy(_) => {
+            (Code::Conflict, "run the command for the project that it copies".to_owned())
+        }
         DataRefusal::NoStore => {
             (Code::Conflict, "as an admin, run `mill backup store set LOCATION`".to_owned())
         }

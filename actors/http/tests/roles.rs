@@ -124,6 +124,7 @@ async fn a_deployer_of_one_project_reads_no_word_of_another() {
             mill_api::transfers::GET.route,
             mill_api::backups::LIST.route,
             mill_api::backups::OF_PROJECT.route,
+            mill_api::rehearsals::GET.route,
             mill_api::standbys::PREVIEW.route,
         ]
         .contains(route);

@@ -11,7 +11,8 @@ use mill_drivers::tree::mirror::{Mirror, Original};
 use mill_drivers::volumes::{NewCopy, VolumeError};
 use mill_drivers::{error_chain, off_thread};
 use mill_model::backup::find;
-use mill_model::{Bytes, NodeId, Timestamp, TransferId, VolumeId};
+use mill_model::text::space;
+use mill_model::{Bytes, NodeId, NodeName, Timestamp, TransferId, VolumeId};
 use mill_rpc::v1::mirror_request::Kind;
 use mill_rpc::v1::transfers_client::TransfersClient;
 use mill_rpc::v1::{MirrorRequest, MirrorResponse};
@@ -29,6 +30,14 @@ use crate::member::MemberContext;
 pub(super) struct Reception {
     sessions: Vec<Session>,
     bytes: Option<Arc<AtomicU64>>,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("the copy needs {} on {node}, which has {} to spare", space(.needed.0), space(.room.0))]
+struct NoRoomForCopy {
+    node: NodeName,
+    needed: Bytes,
+    room: Bytes,
 }
 
 /// The connection about one volume to its old node.
@@ -65,6 +74,7 @@ impl Reception {
                 }
             }
             TransferOperation::Restore { volume, backup, copy } => {
+                check_room_for_rehearsal(node, &volume).await.map_err(failed)?;
                 let directory = Some(volumes.stage(&volume, copy).await.map_err(failed)?);
                 read(node, &volume, StoreTask::Restore { id: backup, directory, size: copy.size }, counter())
                     .await?;
@@ -190,4 +200,15 @@ fn sender_error(status: &Status) -> OperationError {
         "the connection to the old node has failed: {}",
         status.message()
     ))
+}
+
+/// A rehearsal must not fill the disk of the project that it copies.
+async fn check_room_for_rehearsal(node: &MemberContext, volume: &VolumeId) -> Result<(), NoRoomForCopy> {
+    let Some(needed) = node.cluster().space_for_copy(&volume.project, node.identity.node) else {
+        return Ok(());
+    };
+    match node.outside.drivers.volumes.room().await {
+        Some(room) if room < needed => Err(NoRoomForCopy { node: node.identity.name.clone(), needed, room }),
+        _ => Ok(()),
+    }
 }

@@ -16,6 +16,7 @@ use crate::project::intent::{Goal, Intent};
 use crate::project::known_warnings::KnownWarnings;
 use crate::project::planner::{BegunDeploy, Planner};
 use crate::project::policy::Audience;
+use crate::project::rehearsal;
 use crate::readiness::{self, Patience};
 use crate::ui::{self, Ui, count};
 use crate::{follow, logs};
@@ -46,6 +47,11 @@ pub(crate) struct UpArgs {
     /// Follow the project's logs after the deploy
     #[arg(long)]
     attach: bool,
+
+    /// Don't deploy. Restore the latest backups into a sealed copy of the project, deploy there, wait until it is healthy, and
+    /// delete it. The exit code tells whether it has passed
+    #[arg(long, conflicts_with_all = ["attach", "watch", "data_from", "move_data"])]
+    rehearse: bool,
 
     #[command(flatten)]
     of_compose: ComposeFlags,
@@ -81,6 +87,9 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &UpArgs)
     let known = KnownWarnings::of(invocation.shell(), &deployment);
     known.say_new(ui)?;
     let api = connect(ui, invocation, args.options.yes).await?;
+    if args.rehearse {
+        return Box::pin(rehearsal::run(ui, &api, &planner, deployment)).await;
+    }
     let BegunDeploy { deployment, deploy, is_first } = planner.deploy(ui, &api, deployment).await?;
     follow::begun(ui, &api, &deploy, false).await?;
     let timeout = args.options.timeout();

@@ -29,6 +29,7 @@ const EXAMPLES: [(&str, &[Example]); 132] = [
             ("mill up", "Deploy compose.yaml from the current directory."),
             ("mill up --domain shop.example.com", "Also serve its web service at this name, with HTTPS."),
             ("mill up --env pr-42 --like staging --expires 7d", "Deploy a temporary copy of staging."),
+            ("mill up --rehearse", "Try the deploy on the latest backups, in a sealed copy."),
             (
                 "mill up web --profile debug",
                 "Deploy only web and its dependencies, with the debug profile enabled.",

@@ -137,7 +137,7 @@ fn add_container(all: &mut Resources, container: ContainerSpec) {
         user: _, workdir: _, read_only_root: _, new_privileges: _, cap_add: _, cap_drop: _, shm_size: _, hostname: _,
         ulimits: _, sysctls: _, groups: _, pids: _, tty: _, stdin: _, init: _, keep_writes: _, anonymous_volumes: _,
         files: _, lifecycle: _, max_restarts: _, generation: _, preview: _, tmpfs: _, post_start: _, pre_stop: _,
-        apparmor: _, log_size: _, builder: _, lease: _,
+        apparmor: _, log_size: _, builder: _, lease: _, sealed: _,
     } = options;
     let NetworkOptions {
         mode, joins, dns_servers,

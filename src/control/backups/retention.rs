@@ -158,6 +158,8 @@ impl<'a> History<'a> {
         let deploys = cluster.deploys.values().filter(|deploy| deploy.project == id.project);
         let mut named: Vec<&str> =
             deploys.filter_map(|it| it.backups.get(&id.name)).map(String::as_str).collect();
+        let rehearsal = cluster.rehearsals.get(&id.project).filter(|it| it.target.is_some());
+        named.extend(rehearsal.into_iter().flat_map(|it| &it.volumes).map(|volume| volume.backup.as_str()));
         let shrinks = cluster.backup_watches.get(id).into_iter().flat_map(|watch| &watch.shrinks);
         named.extend(shrinks.map(|shrink| shrink.good.id.as_str()));
 

@@ -26,7 +26,10 @@ pub(super) struct VolumeSchedule<'a> {
 }
 
 pub(super) fn schedule_of<'a>(cluster: &'a Cluster, id: &VolumeId) -> Option<VolumeSchedule<'a>> {
-    if cluster.is_former_directory(id) || is_uncleaned(cluster, id) {
+    if cluster.is_former_directory(id)
+        || is_uncleaned(cluster, id)
+        || cluster.rehearsal_in(&id.project).is_some()
+    {
         return None;
     }
     if let Some((_, own)) = cluster.backup_policy(id) {

@@ -5,12 +5,15 @@ use std::time::Duration;
 use mill_fsm::Cluster;
 use mill_fsm::backup_watch::Shrink;
 use mill_fsm::level::BACKUP_HISTORY;
+use mill_fsm::volume::Volume;
+use mill_model::names::VolumeName;
 use mill_model::retention::DAY;
 use mill_model::schedule::{Schedule, time_zone};
+use mill_model::spec::paths_overlap;
 use mill_model::text::{short_id, space};
 use mill_model::{Timestamp, Timings, VolumeId};
 
-use super::schedule::{is_configured, is_uncleaned, needs_backup, schedule_of};
+use super::schedule::{is_configured, needs_backup, schedule_of};
 
 /// Steps of a schedule that are compared. With one for each day they cover a month.
 const SAMPLED_STEPS: usize = 32;
@@ -57,8 +60,7 @@ pub(super) fn stopped(cluster: &Cluster, id: &VolumeId, now: Timestamp, timings:
     let watch = cluster.backup_watches.get(id)?;
     let days = watch.interval_days?;
     let volume = cluster.volumes.get(id)?;
-    let is_in_use = needs_backup(volume) && is_configured(cluster, id, volume);
-    if !is_in_use || cluster.is_former_directory(id) || is_uncleaned(cluster, id) {
+    if !is_in_use(cluster, id, volume) {
         return None;
     }
 
@@ -66,10 +68,18 @@ pub(super) fn stopped(cluster: &Cluster, id: &VolumeId, now: Timestamp, timings:
     if schedule_of(cluster, id).is_none() {
         return Some(format!("{id} has lost its schedule; its last backup is from {last}"));
     }
-    let expected = last.max(volume.created_at).after(DAY * days);
-    (expected.after(timings.backup_overdue_after) <= now).then(|| {
-        format!(
-            "{id} has had none since {last}, because its schedule was changed or its backups were cancelled"
-        )
-    })
+    let expected = last.after(DAY * days);
+    (expected.after(timings.backup_overdue_after) <= now)
+        .then(|| format!("{id} has had none since {last}, although it had a shorter interval"))
+}
+
+/// A directory is in use while a service writes to it, also if its mount no longer names the volume.
+fn is_in_use(cluster: &Cluster, id: &VolumeId, volume: &Volume) -> bool {
+    let Some(path) = &volume.directory else {
+        return needs_backup(volume) && is_configured(cluster, id, volume);
+    };
+    let services = cluster.projects.get(&id.project).into_iter().flat_map(|it| it.services.values());
+    let mut mounts = services.flat_map(|service| service.spec.container.writable_mounts());
+    let is_saved_as_another = |name: &Option<VolumeName>| name.as_ref().is_some_and(|it| *it != id.name);
+    !volume.is_deleted && mounts.any(|it| paths_overlap(&it.source, path) && !is_saved_as_another(&it.volume))
 }

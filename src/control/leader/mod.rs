@@ -26,6 +26,7 @@ mod previews;
 mod readiness;
 mod rebalance;
 pub mod reboots;
+mod rehearsals;
 mod replacement_rate;
 mod replica_counts;
 mod retention;
@@ -205,6 +206,7 @@ pub fn decide(facts: &LeaderInput<'_>, random: &mut dyn FnMut() -> u64) -> Decis
     mirrors::advance(facts, &idle, random, &mut decision);
     rebalance::advance(facts, &idle, &mut decision);
     retention::ended(facts, &mut decision);
+    rehearsals::advance(facts, &mut decision);
     previews::expire(facts, &mut decision);
     deletions::expire(facts, &mut decision);
     decision

@@ -14,6 +14,7 @@ mod places;
 mod previews;
 mod rebalance;
 mod reboots;
+mod rehearsals;
 mod replacements;
 mod rollbacks;
 mod run_state;

@@ -22,7 +22,7 @@ char LICENSE[] SEC("license") = "Dual MIT/GPL";
 /* The largest packets of containers, as in mesh.rs and network/mod.rs. */
 enum { MESH_MTU = 1420, VXLAN_MTU = 1400 };
 
-enum { MAY_LEAVE_CLUSTER = 1, MAY_ASK_METADATA = 2, HAS_IPV6 = 4 };
+enum { MAY_LEAVE_CLUSTER = 1, MAY_ASK_METADATA = 2, HAS_IPV6 = 4, IS_SEALED = 16 };
 
 /* A container's IPv6 address is fd6d:696c:6c00::/96 and its IPv4 address, as in links.rs. */
 #define IPV6_PREFIX_0 0xfd6d696c
@@ -57,6 +57,13 @@ INLINE const struct caller *owner_of(__be32 address)
 	return member ? &member->name : 0;
 }
 
+/* Whether the sender may ask only the name server, and the containers of its own project. */
+INLINE int is_sealed(const struct packet *p)
+{
+	__u32 *own = bpf_map_lookup_elem(&permissions, &p->ip.source);
+	return own && (*own & IS_SEALED);
+}
+
 /* Whether a packet could begin an exchange. Others are of no use to a receiver that hasn't asked for them. */
 INLINE int may_be_request(const struct packet *p)
 {
@@ -83,6 +90,11 @@ INLINE int may_reach_container(const struct packet *p)
 	if (!may_be_request(p))
 		return 1;
 	struct member *member = bpf_map_lookup_elem(&members, &p->ip.destination);
+	if (member && is_sealed(p)) {
+		const struct caller *sender = owner_of(p->ip.source);
+		if (!sender || sender->project != member->name.project)
+			return 0;
+	}
 	if (member)
 		return member->is_open || admit(p, member->name.workload);
 	/* This node may not know of a new container that has asked. */
@@ -126,6 +138,8 @@ INLINE int may_reach_host(const struct network *net, const struct packet *p)
 		return 0;
 	if (!may_be_request(p))
 		return 1;
+	if (*own & IS_SEALED)
+		return to == net->node && has_ports(p) && ntohs(p->transport.destination) == net->name_server_port;
 	if (is_other_node(net, to) && !may_reach_other_node(p))
 		return 0;
 
@@ -253,6 +267,8 @@ INLINE int is_behind_gateway(const struct network *net, __be16 port)
 
 INLINE int send_behind_gateway(struct __sk_buff *skb, const struct network *net, struct packet *p)
 {
+	if (may_be_request(p) && is_sealed(p) && ntohs(p->transport.destination) != net->name_server_port)
+		return refuse(skb, p);
 	struct replica_port port = { { 0, 0, htonl(0xffff), net->node }, ntohs(p->transport.destination), p->ip.protocol, 0 };
 	__u64 *service = may_be_request(p) ? bpf_map_lookup_elem(&closed, &port) : 0;
 	if (service && !admit(p, *service))

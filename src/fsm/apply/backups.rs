@@ -54,6 +54,12 @@ impl Cluster {
     pub(super) fn set_schedule(&mut self, schedule: StoreSchedule) -> ApplyResult {
         let present = &mut self.backup_store.as_mut().ok_or(DataRefusal::NoStore)?.schedule;
         let has_other_times = present.backups != schedule.backups;
+        // A failure is tried again at once, and a project that has left the list has no result.
+        for (project, end) in &self.verified_starts.clone() {
+            if end.failure.is_some() || !schedule.rehearsed.contains(project) {
+                self.verified_starts.remove(project);
+            }
+        }
         *present = schedule;
         if has_other_times {
             self.forget_default_intervals();
@@ -66,6 +72,9 @@ impl Cluster {
         self.backup_store.as_ref().ok_or(DataRefusal::NoStore)?;
         if self.is_rehearsal {
             return Err(DataRefusal::Rehearsal.into());
+        }
+        if self.rehearsal_in(&id.project).is_some() {
+            return Err(DataRefusal::SealedCopy(id.project.clone()).into());
         }
         if self.is_former_directory(id) {
             return Err(DataRefusal::FormerDirectory(id.clone()).into());

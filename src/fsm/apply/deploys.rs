@@ -22,6 +22,7 @@ impl Cluster {
         if let Some(name) = self.changed_kind(&asked.target) {
             return Err(Rejected::KindChanged(name));
         }
+        self.check_seal(&asked.target)?;
         self.check_pins(&asked.target)?;
         self.check_volumes(&asked.target)?;
         self.check_directory_names(&asked.target)?;
@@ -98,7 +99,7 @@ impl Cluster {
         self.deploys.insert(deploy.id, Arc::new(deploy));
     }
 
-    pub(super) fn cancel_deploy(&mut self, id: DeployId, outcome: Outcome) -> ApplyResult {
+    pub(crate) fn cancel_deploy(&mut self, id: DeployId, outcome: Outcome) -> ApplyResult {
         let known = self.deploys.get(&id).ok_or(Rejected::NoSuchDeploy(id))?;
         if known.outcome.is_some() {
             return Err(Rejected::DeployEnded(id));

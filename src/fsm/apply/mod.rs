@@ -177,6 +177,7 @@ impl Cluster {
                 self.purge_project(&project, &data, &by, touched)
             }
             Command::ExpireProject(project) => self.expire_project(&project, touched),
+            Command::Rehearse(project, step) => self.advance_rehearsal(&project, step, touched),
             Command::SetMaintenance(project, maintenance) => self.set_maintenance(project, maintenance),
             Command::SetShipping(new) => self.set_shipping(new),
             Command::Notify(command) => self.run_notify_command(command),

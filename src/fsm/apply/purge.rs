@@ -7,7 +7,7 @@ use mill_model::{AllocId, ProjectName, ProjectSpec};
 
 use crate::invariants::ChangedState;
 use crate::purge::ProjectData;
-use crate::{ApplyResult, Cluster, CommandOutput, DeployKind, NewDeploy, Rejected};
+use crate::{ApplyResult, Cluster, CommandOutput, DataRefusal, DeployKind, NewDeploy, Rejected};
 
 /// The author that history and events show for the removal of a preview.
 const EXPIRY: &str = "expiry";
@@ -22,6 +22,10 @@ impl Cluster {
     ) -> ApplyResult {
         if self.has_config(project) {
             return Err(Rejected::ProjectInUse(project.clone()));
+        }
+        // The name's next owner would get the copy.
+        if let Some(copy) = project.rehearsal_copy().filter(|copy| self.rehearsal_in(copy).is_some()) {
+            return Err(DataRefusal::CopyExists(copy).into());
         }
         let allocs =
             self.allocs.values().filter(|alloc| alloc.workload.project == *project).map(|alloc| &alloc.id);

@@ -16,7 +16,7 @@ use crate::secret::{Secret, SecretVersion};
 const LEVEL: u32 = 2;
 
 impl Cluster {
-    pub(super) fn set_secret(
+    pub(crate) fn set_secret(
         &mut self,
         id: SecretId,
         sealed: Vec<u8>,

@@ -285,7 +285,7 @@ impl Cluster {
     }
 
     /// Ends the active transfers for which `end` gives a state.
-    pub(super) fn end_transfers(&mut self, end: impl Fn(&Transfer) -> Option<TransferState>) {
+    pub(crate) fn end_transfers(&mut self, end: impl Fn(&Transfer) -> Option<TransferState>) {
         let ended = self.active_transfers().filter_map(|it| Some(Transfer { state: end(it)?, ..it.clone() }));
         for transfer in ended.collect::<Vec<_>>() {
             self.put_transfer(transfer);

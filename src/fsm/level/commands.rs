@@ -12,10 +12,10 @@ use super::{
     DOMAIN_OWNERSHIP, DOMAINS, GRANTS, HOST_OWNERS, JOIN_USES, KEPT_SECRETS, LINK_TARGETS, LOCAL_MOVES,
     LOG_RETENTION, LOST_TASKS, MAINTENANCE, MESH_KEYS, MIRROR_CHANGES, MIRRORS, MONITORING, NODE_TIMEOUT,
     OLDEST, ORIGINS, OWNERSHIP, PRESENCE, PREVIEWS, PRIVILEGES, PROJECT_CHANGES, PROJECT_PATTERNS,
-    PROJECT_ROLLBACKS, PROXIES, PULLS, PUSHED_IMAGES, REBALANCE, REGISTRY_COPIES, REMOTE_VOLUMES, REMOVALS,
-    RENEWALS, REPLACEMENTS, RESTORED_MACHINES, REVOCATIONS, ROTATED_KEYS, ROUTES, RUN_ACTIONS, RUN_STATES,
-    SEALED_CA_KEY, SECRET_UPDATES, SHARED_VOLUMES, SHIPPING, STANDBYS, STATELESS_DRAINS, TIMELINE, TRANSFERS,
-    TRIALS, VOLUMES, highest,
+    PROJECT_ROLLBACKS, PROXIES, PULLS, PUSHED_IMAGES, REBALANCE, REGISTRY_COPIES, REHEARSALS, REMOTE_VOLUMES,
+    REMOVALS, RENEWALS, REPLACEMENTS, RESTORED_MACHINES, REVOCATIONS, ROTATED_KEYS, ROUTES, RUN_ACTIONS,
+    RUN_STATES, SEALED_CA_KEY, SECRET_UPDATES, SHARED_VOLUMES, SHIPPING, STANDBYS, STATELESS_DRAINS,
+    TIMELINE, TRANSFERS, TRIALS, VOLUMES, highest,
 };
 use crate::alloc::StopReason;
 use crate::backup::StoreSchedule;
@@ -40,6 +40,7 @@ impl Command {
             Self::AdvanceTrial(..)
             | Self::AdvanceStep { reason: Some(StepReason::TakenBackWith { .. }), .. } => TRIALS,
             Self::SpawnTask { spec, .. } => task_level(spec),
+            Self::Rehearse(..) => REHEARSALS,
             Self::Observe(_) => TIMELINE,
             Self::StartAllocs(_) => REPLACEMENTS,
             Self::SetMaintenance(..) => MAINTENANCE,
@@ -162,6 +163,7 @@ impl DataCommand {
             | Self::EraseSecrets(_)
             | Self::ReviveSecrets(_) => BACKUP_HISTORY,
             Self::ReportBackup { result: Ok(saved), .. } if saved.interval_days.is_some() => BACKUP_HISTORY,
+            Self::SetSchedule(schedule) if !schedule.rehearsed.is_empty() => REHEARSALS,
             Self::SetSchedule(schedule) if keeps_history(schedule) => BACKUP_HISTORY,
             Self::SetStore(Some(store)) if keeps_history(&store.schedule) => BACKUP_HISTORY,
             Self::CancelBackup(_)

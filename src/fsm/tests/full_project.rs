@@ -146,11 +146,7 @@ pub(super) fn everything() -> Arc<ProjectSpec> {
         standbys: vec![standby()],
         availability: Some(if number == 0 { Availability::Normal } else { Availability::High }),
         disposable: vec!["/cache".to_owned()],
-        auto_update: Some(mill_model::spec::AutoUpdate {
-            action: mill_model::spec::UpdateAction::Deploy,
-            schedule: "0 5 * * sun".to_owned(),
-            time_zone: Some("Asia/Tokyo".to_owned()),
-        }),
+        auto_update: Some(auto_update()),
     };
     let services = probes().into_iter().enumerate().map(service).collect();
     let task = TaskSpec {
@@ -218,6 +214,7 @@ fn options() -> ContainerOptions {
         log_size: Some(Bytes(0)),
         builder: false,
         lease: false,
+        sealed: false,
         network: mill_model::spec::NetworkOptions::default(),
         lifecycle: mill_model::spec::Lifecycle::Strict,
         max_restarts: None,
@@ -263,6 +260,15 @@ fn options() -> ContainerOptions {
         .map(|access| NodeMount { access, ..NodeMount::new("/srv", "/mnt", true) })
         .into(),
         cdi_devices: vec![DeviceRequest { kind: "example.com/card".to_owned(), count: 1 }],
+    }
+}
+
+fn auto_update() -> mill_model::spec::AutoUpdate {
+    mill_model::spec::AutoUpdate {
+        action: mill_model::spec::UpdateAction::Deploy,
+        schedule: "0 5 * * sun".to_owned(),
+        rehearse: true,
+        time_zone: Some("Asia/Tokyo".to_owned()),
     }
 }
 

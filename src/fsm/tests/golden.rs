@@ -429,6 +429,7 @@ fn read(level: u32) -> (Cluster, BTreeSet<String>, Cluster) {
                 Command::Notify(_) => "NotifyCommand".to_owned(),
                 Command::Data(_) => "DataCommand".to_owned(),
                 Command::RecordPulls(..) => "PulledImages".to_owned(),
+                Command::Rehearse(..) => "RehearsalCommand".to_owned(),
                 Command::Observe(_) => "Observation".to_owned(),
                 command => format!("{command:?}"),
             };

@@ -1,11 +1,13 @@
 //! Encodes and decodes the backup store and the outcomes of backups.
 
+use std::collections::BTreeSet;
+
 use mill_model::retention::Tiers;
-use mill_model::{Bytes, VolumeId};
+use mill_model::{Bytes, ProjectName, VolumeId};
 use mill_protos::v1 as pb;
 
 use super::Wire;
-use super::read::{Malformed, each, required, text, time};
+use super::read::{Malformed, each, required, text, texts, time};
 use crate::backup::{
     BackupFailure, BackupPause, BackupStatus, BackupStore, FailedVerification, SavedBackup, StateSaved,
     StorePruned, StoreSchedule, StoreStatus, StoreVerified,
@@ -44,7 +46,7 @@ pub(super) fn store(message: pb::BackupStore) -> Result<BackupStore, Malformed> 
             pruned: store_pruned(progress.pruned.unwrap_or_default()),
             verified: store_verified(progress.verified.unwrap_or_default())?,
         },
-        schedule: schedule(message.schedule.unwrap_or_default()),
+        schedule: schedule(message.schedule.unwrap_or_default())?,
     })
 }
 
@@ -52,22 +54,24 @@ impl Wire for StoreSchedule {
     type Message = pb::StoreSchedule;
 
     fn wire(&self) -> pb::StoreSchedule {
-        let Self { backups, verification, time_zone, keep, tiers, protected_days, set_at } = self.clone();
-        let tiers = tiers.wire();
         pb::StoreSchedule {
-            backups,
-            verification,
-            time_zone,
-            keep,
-            tiers,
-            protected_days,
-            set_at_ms: set_at.0,
+            backups: self.backups.clone(),
+            verification: self.verification.clone(),
+            time_zone: self.time_zone.clone(),
+            keep: self.keep,
+            tiers: self.tiers.wire(),
+            protected_days: self.protected_days,
+            rehearsed: self.rehearsed.iter().map(ToString::to_string).collect(),
+            set_at_ms: self.set_at.0,
         }
     }
 }
 
-pub(super) fn schedule(message: pb::StoreSchedule) -> StoreSchedule {
-    StoreSchedule {
+pub(super) fn schedule(message: pb::StoreSchedule) -> Result<StoreSchedule, Malformed> {
+    let mut rehearsed = BTreeSet::new();
+    rehearsed.extend(texts::<ProjectName>(&message.rehearsed, "project name")?);
+    Ok(StoreSchedule {
+        rehearsed,
         backups: message.backups,
         verification: message.verification,
         time_zone: message.time_zone,
@@ -75,7 +79,7 @@ pub(super) fn schedule(message: pb::StoreSchedule) -> StoreSchedule {
         tiers: read_tiers(message.tiers),
         protected_days: message.protected_days,
         set_at: time(message.set_at_ms),
-    }
+    })
 }
 
 impl Wire for Tiers {

@@ -215,6 +215,9 @@ impl Wire for Command {
                     is_held: *is_held,
                 })
             }
+            Command::Rehearse(project, step) => {
+                Kind::Rehearse(super::rehearsal::step_to_message(project, step))
+            }
             Command::Observe(observation) => {
                 Kind::Observe(super::timeline::observation_to_message(observation))
             }
@@ -335,6 +338,7 @@ fn command(kind: Kind, level: u32) -> Result<Command, Malformed> {
         Kind::HoldRegistryImage(pb::HoldRegistryImage { image, node, is_held }) => {
             Command::HoldRegistryImage { image: text(&image, "image")?, node: NodeId(node), is_held }
         }
+        Kind::Rehearse(message) => super::rehearsal::read_step(message)?,
         Kind::Observe(message) => Command::Observe(super::timeline::read_observation(message)?),
         Kind::ChangeDomain(message) => super::domain::read_change(message)?,
         Kind::DeleteImage(message) => Command::DeleteImage(text(&message.id, "image")?),

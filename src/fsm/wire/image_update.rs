@@ -21,13 +21,19 @@ impl Wire for AutoUpdate {
             deploys: self.action == UpdateAction::Deploy,
             schedule: self.schedule.clone(),
             time_zone: self.time_zone.clone(),
+            rehearse: self.rehearse,
         }
     }
 }
 
 pub(super) fn read_policy(message: pb::AutoUpdate) -> AutoUpdate {
     let action = if message.deploys { UpdateAction::Deploy } else { UpdateAction::Notify };
-    AutoUpdate { action, schedule: message.schedule, time_zone: message.time_zone }
+    AutoUpdate {
+        action,
+        schedule: message.schedule,
+        time_zone: message.time_zone,
+        rehearse: message.rehearse,
+    }
 }
 
 pub(super) fn to_message((tag, check): (&ImageRef, &ImageCheck)) -> pb::ImageCheck {

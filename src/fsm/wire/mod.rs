@@ -31,6 +31,7 @@ mod purge;
 mod read;
 mod rebalance;
 mod recovery;
+mod rehearsal;
 mod route;
 mod secret;
 mod shipping;

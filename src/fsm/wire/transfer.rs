@@ -85,7 +85,7 @@ pub(super) fn command(message: pb::DataCommand) -> Result<DataCommand, Malformed
         Kind::CancelBackup(volume) => DataCommand::CancelBackup(text(&volume, "volume")?),
         Kind::StateSaved(message) => DataCommand::StateSaved(state_saved(message)),
         Kind::StorePruned(message) => DataCommand::StorePruned(store_pruned(message)),
-        Kind::SetSchedule(message) => DataCommand::SetSchedule(schedule(message)),
+        Kind::SetSchedule(message) => DataCommand::SetSchedule(schedule(message)?),
         Kind::StoreVerified(message) => DataCommand::StoreVerified(store_verified(message)?),
         Kind::FailRecovery(message) => {
             recovery::failure(message).map(|(id, reason)| DataCommand::FailRecovery(id, reason))?

@@ -13,6 +13,9 @@ pub struct AutoUpdate {
     /// IANA name of the schedule's time zone. Absent: UTC.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time_zone: Option<String>,
+    /// True if a newer image is deployed only after it has started on a copy of the project's data.
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub rehearse: bool,
 }
 
 /// Response to a newer image.

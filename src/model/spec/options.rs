@@ -120,6 +120,9 @@ pub struct ContainerOptions {
     /// True if a replica runs only while a majority of the cluster renews its lease. Only a deploy sets this, never a config.
     #[serde(default, skip_serializing_if = "super::is_default")]
     pub lease: bool,
+    /// True if it reaches nothing but the containers of its project. Only a rehearsal sets this, never a config.
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub sealed: bool,
 }
 
 impl ContainerOptions {

@@ -21,6 +21,7 @@ pub(super) mod privileges;
 mod production_paths;
 pub(super) mod pull;
 pub(super) mod pushed_images;
+pub(super) mod rehearsals;
 pub(super) mod reload;
 mod rollback;
 mod run_actions;

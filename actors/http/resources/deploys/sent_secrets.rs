@@ -117,6 +117,11 @@ impl NewSecrets {
         known.chain(self.0.iter().map(|(id, (version, _))| (id.clone(), *version))).collect()
     }
 
+    pub(super) fn values(&self) -> Vec<(Pin, SecretBox<Vec<u8>>)> {
+        let pin = |id: &SecretId, version| Pin { secret: id.clone(), version };
+        self.0.iter().map(|(id, (version, value))| (pin(id, *version), value.bytes().clone())).collect()
+    }
+
     pub(super) fn seal(&self, seal: &dyn Seal) -> Result<Vec<(SecretId, Vec<u8>)>, ApiError> {
         self.0.iter().map(|(id, (_, value))| Ok((id.clone(), seal_value(seal, id, value)?))).collect()
     }

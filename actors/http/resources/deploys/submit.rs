@@ -49,6 +49,20 @@ async fn plan(Call { server, caller, .. }: Call, mut request: DeployRequest) -> 
     Ok(Plan { warnings, availability, ..plan })
 }
 
+/// Returns the deploy that a request would begin now.
+pub(super) async fn dry_run(
+    server: &Server,
+    caller: &Caller,
+    mut request: DeployRequest,
+) -> Answer<DeployIntent> {
+    let PreparedDeploy { target, secrets, kept, replaceable_paths, .. } =
+        prepare(server, caller, &request, Purpose::Deploy).await?;
+    request.keep.extend(kept);
+    let wanted = DeployIntent { replaceable_paths, ..intent(server, caller, request, target, secrets) };
+    apply::check(server, caller, &wanted)?;
+    Ok(wanted)
+}
+
 async fn deploy(Call { server, caller, .. }: Call, mut request: DeployRequest) -> Answer<Deploy> {
     if request.watch.is_some_and(|time| time > DURATION_MAX) {
         return Err(ApiError::new(Code::BadRequest, "the watch period is too long").because(format!(

@@ -4,6 +4,7 @@ use clap::Args;
 use jiff::tz::TimeZone;
 use mill_api::Api;
 use mill_api::backups::{NIGHTLY, SET_SCHEDULE, STORE, ScheduleChange, Store, StoreSchedule, WEEKLY};
+use mill_model::ProjectName;
 use mill_model::retention::Tiers;
 use mill_model::schedule::{NEVER, time_zone};
 
@@ -49,6 +50,10 @@ pub(super) struct ScheduleArgs {
     #[arg(long, value_name = "SCHEDULE")]
     verify: Option<String>,
 
+    /// Projects that each verification also starts from their backups in a sealed copy, separated by commas; `none` ends that
+    #[arg(long, value_name = "PROJECTS", value_delimiter = ',')]
+    rehearse: Option<Vec<ProjectName>>,
+
     /// IANA time zone of both schedules (initially this machine's)
     #[arg(long, value_name = "ZONE")]
     time_zone: Option<String>,
@@ -78,6 +83,10 @@ pub(super) async fn run(ui: &mut Ui<'_>, api: &Api, args: &ScheduleArgs) -> Resu
         tiers: args.tiers(store.schedule.as_ref().map(|schedule| schedule.tiers).unwrap_or_default()),
         protected_days: args.protect_days,
         verification: args.verify.as_deref().map(expression),
+        rehearsed: args
+            .rehearse
+            .as_ref()
+            .map(|all| all.iter().filter(|it| it.as_str() != "none").cloned().collect()),
         time_zone: args.time_zone.clone(),
     };
     if change != ScheduleChange::default() {
@@ -123,7 +132,7 @@ pub(super) async fn offer(
 }
 
 pub(super) fn render(schedule: &StoreSchedule) -> String {
-    let StoreSchedule { backups, keep, tiers, protected_days, verification, time_zone } = schedule;
+    let StoreSchedule { backups, keep, tiers, protected_days, verification, rehearsed, time_zone } = schedule;
     let mut volumes = if backups == NEVER {
         "volumes: no default schedule; `mill backup schedule nightly` adds one\n".to_owned()
     } else {
@@ -137,7 +146,13 @@ pub(super) fn render(schedule: &StoreSchedule) -> String {
     if verification == NEVER {
         format!("{volumes}verify:  never; `mill backup schedule --verify weekly` changes that\n")
     } else {
-        format!("{volumes}verify:  \"{verification}\" ({time_zone})\n")
+        let names: Vec<&str> = rehearsed.iter().map(ProjectName::as_str).collect();
+        let starts = if names.is_empty() {
+            String::new()
+        } else {
+            format!(", with a rehearsal of {}", names.join(", "))
+        };
+        format!("{volumes}verify:  \"{verification}\" ({time_zone}){starts}\n")
     }
 }
 

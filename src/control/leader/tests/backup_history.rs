@@ -148,6 +148,14 @@ fn volume_that_loses_or_slows_its_schedule_is_a_problem_until_it_is_dismissed() 
 }
 
 #[test]
+fn volume_in_use_that_waits_for_a_clean_task_has_lost_its_schedule() {
+    let mut store = Store::new(nightly("x", 2));
+    store.pass_nights(0..1);
+    store.world.cluster.volumes[&id("x")].clean_task = Some("nothing".parse().unwrap());
+    assert_eq!(store.troubles(4), [Trouble::Stopped(id("x"))]);
+}
+
+#[test]
 fn cancelled_backups_are_a_problem_but_a_weekend_without_one_is_not() {
     let mut store = Store::new(BackupPolicy { schedule: "0 3 * * mon-fri".to_owned(), ..nightly("x", 2) });
     // The second day of 1970 was a Friday.

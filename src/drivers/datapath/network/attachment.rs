@@ -18,6 +18,7 @@ use crate::host::Uplink;
 const MAY_LEAVE_CLUSTER: u32 = 1;
 const MAY_ASK_METADATA: u32 = 2;
 const HAS_IPV6: u32 = 4;
+const IS_SEALED: u32 = 16;
 /// Only the daemon reads this one.
 const MANAGES_NETWORK: u32 = 8;
 
@@ -27,6 +28,7 @@ pub struct Attachment {
     pub address: Ipv4Addr,
     pub(super) mtu: Option<u32>,
     is_internal: bool,
+    is_sealed: bool,
     has_metadata: bool,
     /// True if it has `NET_ADMIN`.
     manages_network: bool,
@@ -63,6 +65,7 @@ impl Attachment {
             manages_network: options.adds_capability("NET_ADMIN"),
             mtu: options.network.mtu,
             is_internal: options.network.is_internal(),
+            is_sealed: options.sealed,
             has_metadata: options.metadata,
             sysctls,
         }
@@ -84,6 +87,7 @@ impl Attachment {
             (MAY_LEAVE_CLUSTER, !self.is_internal),
             (MAY_ASK_METADATA, self.has_metadata),
             (HAS_IPV6, has_ipv6),
+            (IS_SEALED, self.is_sealed),
             (MANAGES_NETWORK, self.manages_network),
         ];
         bits.into_iter().filter_map(|(bit, is_set)| is_set.then_some(bit)).sum()

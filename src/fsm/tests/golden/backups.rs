@@ -16,6 +16,7 @@ pub(super) fn restores_a_directory(author: &mut Author) {
         keep: 3,
         tiers: mill_model::retention::Tiers { weekly: 4, ..Default::default() },
         protected_days: Some(14),
+        rehearsed: [id.project.clone()].into(),
         set_at: at,
     };
     let failure =
@@ -74,6 +75,7 @@ fn deploy(author: &mut Author, id: &VolumeId, place: Place) {
     }
     author.writes(4, Command::EndDeploy(deploy));
     watches_backups_and_retains_secrets(author);
+    rehearses(author);
 }
 
 fn watches_backups_and_retains_secrets(author: &mut Author) {
@@ -101,4 +103,49 @@ fn watches_backups_and_retains_secrets(author: &mut Author) {
     }
     author.writes(4, DataCommand::ReviveSecrets(pins[1..2].to_vec()).into());
     author.writes(4, DataCommand::EraseSecrets(pins[2..].to_vec()).into());
+}
+
+fn rehearses(author: &mut Author) {
+    use crate::rehearsal::{Cause, Rehearsal, RehearsalStep, RehearsedVolume};
+
+    let begin = |project: &str, cause| {
+        let project: ProjectName = project.parse().unwrap();
+        let copy = project.rehearsal_copy().unwrap();
+        let pin = Pin { secret: format!("{copy}/key").parse().unwrap(), version: 7 };
+        let mut service = ServiceSpec::new(name(0), "r.test/db:v1".parse().unwrap());
+        service.container.options.sealed = true;
+        service.container.pins = vec![pin.clone()];
+        let volume = RehearsedVolume {
+            name: "data".parse().unwrap(),
+            backup: "ab".to_owned(),
+            saved_at: Timestamp(3),
+            bytes: Bytes(5),
+            size: Some(Bytes(1 << 30)),
+            node: NodeId(1),
+            origin: Default::default(),
+        };
+        let new = Rehearsal {
+            cause,
+            begun_at: Timestamp(0),
+            volumes: vec![volume],
+            target: Some(Arc::new(ProjectSpec { name: copy, services: vec![service], tasks: vec![] })),
+            deploy: None,
+            restored_at: None,
+            end: None,
+        };
+        Command::Rehearse(project, RehearsalStep::Begin(Box::new(new), vec![(pin, vec![7; 8])]))
+    };
+    author.writes(4, begin("asked", Cause::Request));
+    author.writes(4, begin("updated", Cause::Update("r.test/db:v2".parse().unwrap())));
+    author.writes(4, begin("files", Cause::Verification));
+
+    let at = author.cluster.time;
+    for (project, step) in [
+        ("files", RehearsalStep::Deploy(at)),
+        ("files", RehearsalStep::End(at, Some("it has crashed".to_owned()))),
+        ("asked", RehearsalStep::DeleteCopy(at)),
+        ("other", RehearsalStep::Refuse("it is privileged".to_owned())),
+    ] {
+        author.writes(4, Command::Rehearse(project.parse().unwrap(), step));
+    }
 }
