@@ -151,7 +151,7 @@ fn promise_complaint(tree: &Tree, line: &str) -> Option<String> {
         return Some("not `PROMISE FILE TEST`".to_owned());
     };
     let number = promise.strip_prefix('P').and_then(|number| number.parse::<u8>().ok());
-    if !number.is_some_and(|number| (1..=20).contains(&number)) {
+    if !number.is_some_and(|number| (1..=21).contains(&number)) {
         return Some(format!("there is no promise `{promise}`"));
     }
     let Some(text) = tree.text(path) else { return Some(format!("there is no `{path}`")) };
@@ -176,7 +176,7 @@ pub(super) const PROMISES: Rule = Rule {
             (PROMISES_FILE, "P1 src/wal/lib.rs a_write_survives"),
             ("src/wal/lib.rs", "fn a_write_survives_too()"),
         ],
-        &[(PROMISES_FILE, "P21 src/wal/lib.rs x"), ("src/wal/lib.rs", "fn x()")],
+        &[(PROMISES_FILE, "P22 src/wal/lib.rs x"), ("src/wal/lib.rs", "fn x()")],
         &[(PROMISES_FILE, "P1 src/wal/gone.rs x")],
         &[(PROMISES_FILE, "P1: it is durable")],
     ],
