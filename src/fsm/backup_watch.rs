@@ -2,7 +2,7 @@
 //!
 //! # Why
 //! - **The record belongs to the name.** A deployer can delete a volume, and restore its data into a new one without a schedule.
-//! - **Only an admin relaxes it.** Whoever has emptied a volume or stopped its backups must not silence the report.
+//! - **Only an admin relaxes it.** A deployer who has emptied a volume or stopped its backups must not silence the report.
 
 use std::time::Duration;
 
