@@ -30,7 +30,7 @@ const ROWS: &[&[&str]] = &[
 ];
 
 /// Crates that stand outside: they name nothing of ours.
-const OUTSIDE: &[&str] = &["xtask", "mill-e2e-apps"];
+const OUTSIDE: &[&str] = &["xtask", "mill-e2e-apps", "rustic_cdc"];
 
 /// Number of rows in [`ROWS`] that contain deciders.
 const DECIDING_ROWS: usize = 4;
