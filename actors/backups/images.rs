@@ -25,6 +25,7 @@ pub async fn save(node: &MemberContext, store: &OpenStore, id: &ImageId) -> Resu
             subject: Subject::Image { repository: id.repository.clone(), digest: id.digest.clone() },
             parent: None,
             change_times: None,
+            left_out: None,
             device: None,
         };
         Ok::<_, Crash>(store.save(node.now(), vec![source], Arc::default()).await?)

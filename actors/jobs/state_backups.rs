@@ -174,6 +174,7 @@ async fn save_state(
         subject: Subject::State { images: cluster.image_uses().map(|(id, _)| id.digest).collect() },
         parent: None,
         change_times: None,
+        left_out: None,
         device: None,
     };
     store.save(at, vec![source], Arc::default()).await

@@ -1,16 +1,17 @@
 //! Converts between the entries of a tree and the nodes of a snapshot.
 
 use std::collections::BTreeMap;
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{self, Read};
 use std::ops::Range;
-use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::os::unix::fs::{FileExt as _, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use mill_drivers::tree::{Attributes, ChangeTimes, Entry, Kind, OpenEntry, Walk};
+use mill_drivers::store::LeftOutList;
+use mill_drivers::tree::{Attributes, ChangeTimes, Entry, Kind, LeftOutFile, LeftOutFiles, OpenEntry, Walk};
 use rustic_core::jiff::Timestamp;
 use rustic_core::repofile::{Metadata, Node, NodeType};
 use rustic_core::{ReadSource, ReadSourceEntry, RusticResult};
@@ -29,6 +30,7 @@ pub(crate) struct Source {
     pub(crate) directory: PathBuf,
     pub(crate) name: PathBuf,
     pub(crate) change_times: Option<PathBuf>,
+    pub(crate) left_out: Option<LeftOutList>,
     /// The instant of the files, if they are in a device-mapper snapshot.
     pub(crate) taken_at: Option<mill_model::Timestamp>,
     pub(crate) sparse_files: SparseFiles,
@@ -37,11 +39,16 @@ pub(crate) struct Source {
 
 /// A range of a file. Errors fail the task.
 pub(crate) struct Content {
-    /// `None`: it is all zeros.
-    file: Option<Arc<File>>,
+    data: Data,
     range: Range<u64>,
     path: PathBuf,
     watch: Arc<Watch>,
+}
+
+enum Data {
+    Zeros,
+    File(Arc<File>),
+    LeftOut(Box<LeftOutFile>),
 }
 
 impl Read for Content {
@@ -54,10 +61,13 @@ impl Read for Content {
         let length = buffer.len().min(rest);
         let buffer = &mut buffer[..length];
         let named = |error| self.watch.fail(io::Error::other(format!("{}: {error}", self.path.display())));
-        let read =
-            self.file.as_ref().filter(|_| length > 0).map(|file| file.read_at(buffer, self.range.start));
-        let count = match read.transpose().map_err(named)? {
-            Some(count @ 1..) => count,
+        let read = match &mut self.data {
+            Data::File(file) if length > 0 => file.read_at(buffer, self.range.start),
+            Data::LeftOut(file) if length > 0 => file.read(buffer),
+            _ => Ok(0),
+        };
+        let count = match read.map_err(named)? {
+            count @ 1.. => count,
             // The node has promised its size, also if the file has shrunk since.
             _ => {
                 buffer.fill(0);
@@ -79,21 +89,51 @@ impl ReadSource for Source {
     }
 
     fn entries(&self) -> Self::Iter {
-        let source = self.clone();
-        let walk = File::open(&self.directory).map(|root| Walk::new(root, self.name.clone()));
-        let walk = walk.map_err(|error| self.watch.fail(error)).into_iter().flatten();
-        let mut times = self.change_times.as_deref().and_then(|file| ChangeTimes::open(file).ok());
-        Box::new(walk.flat_map(move |found| {
-            source.watch.advance(0);
-            match found.and_then(|found| source.convert(found, times.as_mut())) {
+        let entries: Box<dyn Iterator<Item = _> + Send> = match self.clone().walk() {
+            Ok(entries) => Box::new(entries),
+            Err(error) => Box::new(std::iter::once(Err(error))),
+        };
+        let watch = Arc::clone(&self.watch);
+        Box::new(entries.flat_map(move |entries| {
+            watch.advance(0);
+            match entries {
                 Ok(entries) => entries.into_iter().map(Ok).collect(),
-                Err(error) => vec![Err(failure(source.watch.fail(error)))],
+                Err(error) => vec![Err(failure(watch.fail(error)))],
             }
         }))
     }
 }
 
 impl Source {
+    /// Visits the directory's entries and those that were left out of it, in the order of their paths.
+    fn walk(self) -> io::Result<impl Iterator<Item = io::Result<Vec<ReadSourceEntry<Content>>>> + Send> {
+        let mut present = Walk::new(File::open(&self.directory)?, self.name.clone()).peekable();
+        let left_out = self.left_out.as_ref().map(|it| LeftOutFiles::open(&it.list, &it.original));
+        let mut left_out = left_out.transpose()?.into_iter().flatten().peekable();
+        let mut times = self.change_times.as_deref().and_then(|file| ChangeTimes::open(file).ok());
+        Ok(std::iter::from_fn(move || {
+            let comes_first = |file: &io::Result<LeftOutFile>| match (file, present.peek()) {
+                (Ok(file), Some(Ok(found))) => self.name.join(&file.entry.path) < found.entry.path,
+                _ => true,
+            };
+            Some(match left_out.next_if(comes_first) {
+                Some(file) => file.and_then(|file| Ok(vec![self.convert_left_out(file)?])),
+                None => present.next()?.and_then(|found| self.convert(found, times.as_mut())),
+            })
+        }))
+    }
+
+    fn convert_left_out(&self, file: LeftOutFile) -> io::Result<ReadSourceEntry<Content>> {
+        let node = node(&file.entry, None, file.change_time())?;
+        let path = self.name.join(&file.entry.path);
+        let open = Some(self.content(&path, Data::LeftOut(Box::new(file)), 0..node.meta.size));
+        Ok(ReadSourceEntry { path, node, open })
+    }
+
+    fn content(&self, path: &Path, data: Data, range: Range<u64>) -> Content {
+        Content { data, range, path: path.to_owned(), watch: Arc::clone(&self.watch) }
+    }
+
     /// Returns one entry, or for a sparse file a directory and its parts.
     fn convert(
         &self,
@@ -102,26 +142,31 @@ impl Source {
     ) -> io::Result<Vec<ReadSourceEntry<Content>>> {
         let original = times.and_then(|times| times.of(found.entry.path.strip_prefix(&self.name).ok()?));
         let changed = original.unwrap_or((found.metadata.ctime(), found.metadata.ctime_nsec()));
-        let node = node(&found, self.taken_at.map_or(changed, |at| recorded_change_time(changed, at)))?;
+        let changed = self.taken_at.map_or(changed, |at| recorded_change_time(changed, at));
+        let node = node(&found.entry, Some(&found.metadata), changed)?;
         let path = found.entry.path;
         let Some(file) = found.file.map(Arc::new) else {
             return Ok(vec![ReadSourceEntry { path, node, open: None }]);
         };
-        let content =
-            |file, range| Some(Content { file, range, path: path.clone(), watch: Arc::clone(&self.watch) });
+        let content = |data, range| Some(self.content(&path, data, range));
         let Some(ranges) = sparse::data_ranges(&file, node.meta.size) else {
-            return Ok(vec![ReadSourceEntry { open: content(Some(file), 0..node.meta.size), path, node }]);
+            return Ok(vec![ReadSourceEntry {
+                open: content(Data::File(file), 0..node.meta.size),
+                path,
+                node,
+            }]);
         };
         let directory = Node::new_node(&node.name(), NodeType::Dir, Metadata::default());
         let mut entries = vec![ReadSourceEntry { path: path.clone(), node: directory, open: None }];
-        let data = ranges.iter().map(|range| (Some(Arc::clone(&file)), range.clone()));
-        for (number, (file, range)) in [(None, 0..ZERO_BLOB_BYTES)].into_iter().chain(data).enumerate() {
+        let data = ranges.iter().map(|range| (Data::File(Arc::clone(&file)), range.clone()));
+        for (number, (data, range)) in [(Data::Zeros, 0..ZERO_BLOB_BYTES)].into_iter().chain(data).enumerate()
+        {
             let name = format!("{number:016x}");
             // The time keeps it from matching a file of a real directory that had this path.
             let meta =
                 Metadata { size: range.end - range.start, mtime: node.meta.ctime, ..Metadata::default() };
             let node = Node::new_node(name.as_ref(), NodeType::File, meta);
-            entries.push(ReadSourceEntry { path: path.join(name), node, open: content(file, range) });
+            entries.push(ReadSourceEntry { path: path.join(name), node, open: content(data, range) });
         }
         self.sparse_files.insert(path, node, ranges);
         Ok(entries)
@@ -138,7 +183,9 @@ fn recorded_change_time(changed: (i64, i64), taken_at: mill_model::Timestamp) ->
 }
 
 /// Leaves out what differs between two copies of a tree and isn't needed, so that unchanged directories aren't saved again.
-fn node(OpenEntry { entry, metadata, .. }: &OpenEntry, changed: (i64, i64)) -> io::Result<Node> {
+///
+/// Only a file that a copy has left out lacks `metadata`.
+fn node(entry: &Entry, metadata: Option<&fs::Metadata>, changed: (i64, i64)) -> io::Result<Node> {
     let Attributes { mode, uid, gid, modified, extended } = &entry.attributes;
     let (kind, kind_bit) = match &entry.kind {
         Kind::Directory => (NodeType::Dir, 1 << 31),
@@ -153,18 +200,23 @@ fn node(OpenEntry { entry, metadata, .. }: &OpenEntry, changed: (i64, i64)) -> i
     let extended = extended
         .iter()
         .map(|(name, value)| json!({ "name": String::from_utf8_lossy(name), "value": BASE64.encode(value) }));
-    let has_other_names = metadata.is_file() && metadata.nlink() > 1;
+    let size = match entry.kind {
+        Kind::File { size } => Some(size),
+        Kind::HardLink { .. } => metadata.map(fs::Metadata::len),
+        Kind::Directory | Kind::Symlink { .. } | Kind::Pipe => None,
+    };
+    let linked = metadata.filter(|it| it.is_file() && it.nlink() > 1);
     let meta = Metadata {
         mode: Some(mode & 0o777 | special | kind_bit),
         mtime: time(*modified),
         atime: time(*modified),
-        ctime: time(if metadata.is_file() { changed } else { *modified }),
+        ctime: time(if size.is_some() { changed } else { *modified }),
         uid: Some(*uid),
         gid: Some(*gid),
-        inode: if has_other_names { metadata.ino() } else { 0 },
-        device_id: if has_other_names { metadata.dev() } else { 0 },
-        size: if metadata.is_file() { metadata.len() } else { 0 },
-        links: metadata.nlink(),
+        inode: linked.map_or(0, MetadataExt::ino),
+        device_id: linked.map_or(0, MetadataExt::dev),
+        size: size.unwrap_or_default(),
+        links: metadata.map_or(1, MetadataExt::nlink),
         extended_attributes: serde_json::from_value(extended.collect())?,
         ..Metadata::default()
     };

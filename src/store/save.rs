@@ -84,7 +84,7 @@ fn attempt(
 fn archive(
     store: &Store,
     known: &Repository<IndexedIdsStatus>,
-    SaveSource { directory, subject, parent, change_times, device }: &SaveSource,
+    SaveSource { directory, subject, parent, change_times, left_out, device }: &SaveSource,
     draft: SnapshotFile,
 ) -> RusticResult<(SnapshotFile, SparseFiles)> {
     let mut options = BackupOptions::default();
@@ -94,6 +94,7 @@ fn archive(
         directory: directory.clone(),
         name: snapshots::path_of(subject),
         change_times: change_times.clone(),
+        left_out: left_out.clone(),
         taken_at: device.as_ref().map(|device| device.taken_at),
         sparse_files: SparseFiles::default(),
         watch: Arc::clone(&store.backend.watch),

@@ -29,6 +29,9 @@ use crate::member::MemberContext;
 use crate::secrets::redactor_of;
 use crate::volumes::progress::BackupProgress;
 
+/// A backup may lack the changes of this many milliseconds before its time, while its last passes ran.
+const UNSAVED_MILLIS: u64 = 60_000;
+
 /// The resources of one backup.
 #[derive(Default)]
 pub(super) struct Backup {
@@ -156,10 +159,23 @@ impl Backup {
 
             let directory = volumes.snapshot_directory(id, &mounted.path).await;
             let directory = directory.map_err(|source| BackupError::Volume { id: id.clone(), source })?;
-            self.copies.push(LocalCopy::of_files(mounted, directory).await?);
+            self.copies
+                .push(LocalCopy::of_files(mounted, directory, self.saved_at(&node.cluster(), id)).await?);
             self.file_copies.insert(id.clone());
         }
         Ok(Reply::FileCopies(self.file_copies.clone()))
+    }
+
+    /// Returns a time until which the store has a volume's files. After a failure all files are copied, because one that was
+    /// left out may have caused it.
+    fn saved_at(&self, cluster: &Cluster, id: &VolumeId) -> Option<Timestamp> {
+        let has_failed = |id| cluster.volumes.get(id).is_some_and(|it| it.backups.failure.is_some());
+        if self.mounts.keys().any(has_failed) {
+            return None;
+        }
+        let history = History::new(cluster, &self.snapshots);
+        let parent = history.latest(id).filter(|it| history.is_own(it))?;
+        Some(Timestamp(parent.at.0.saturating_sub(UNSAVED_MILLIS)))
     }
 
     async fn pass(&mut self, node: &MemberContext, is_last: bool) -> Result<(), BackupError> {
@@ -190,6 +206,7 @@ impl Backup {
             subject: Subject::Volume(self.describe(&cluster, &history, id)),
             parent: history.latest(id).filter(|it| history.is_own(it)).map(|parent| parent.id.clone()),
             change_times: copies.get(index).and_then(FinishedCopy::change_times),
+            left_out: copies.get(index).and_then(|copy| copy.left_out(mounted)),
             device: copies.get(index).and_then(FinishedCopy::device),
         };
         let sources = self.mounts.iter().enumerate().map(source_of).collect();

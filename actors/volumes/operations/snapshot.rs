@@ -4,7 +4,7 @@ use std::io;
 use std::path::PathBuf;
 
 use mill_drivers::off_thread;
-use mill_drivers::store::SourceDevice;
+use mill_drivers::store::{LeftOutList, SourceDevice};
 use mill_drivers::tree::mirror::{Mirror, Original};
 use mill_drivers::volumes::{DeviceSnapshot, MountedVolume, SnapshotDirectory, is_snapshot_intact};
 use mill_model::{Bytes, Timestamp};
@@ -29,10 +29,19 @@ pub(super) enum FinishedCopy {
 }
 
 impl LocalCopy {
-    pub(super) async fn of_files(volume: &MountedVolume, directory: SnapshotDirectory) -> io::Result<Self> {
+    /// Leaves out the files that haven't changed since `saved_at`.
+    pub(super) async fn of_files(
+        volume: &MountedVolume,
+        directory: SnapshotDirectory,
+        saved_at: Option<Timestamp>,
+    ) -> io::Result<Self> {
         tokio::fs::create_dir(directory.files()).await?;
+        let mut original = Original::at(&volume.path)?;
+        if let Some(saved_at) = saved_at {
+            original.leave_out_files_before(saved_at);
+        }
         Ok(Self::Files(Box::new(FileCopy {
-            original: Original::at(&volume.path)?,
+            original,
             mirror: Mirror::new(&directory.files(), None)?,
             directory,
         })))
@@ -58,6 +67,7 @@ impl LocalCopy {
         let finish = move || match self {
             Self::Files(copy) => {
                 copy.original.write_change_times(&copy.directory.change_times())?;
+                copy.original.write_left_out(&copy.directory.left_out())?;
                 Ok(FinishedCopy::Files(copy.directory))
             }
             Self::Snapshot(mut snapshot, taken_at) => {
@@ -97,6 +107,11 @@ impl FinishedCopy {
     pub(super) fn change_times(&self) -> Option<PathBuf> {
         let Self::Files(directory) = self else { return None };
         Some(directory.change_times())
+    }
+
+    pub(super) fn left_out(&self, volume: &MountedVolume) -> Option<LeftOutList> {
+        let Self::Files(directory) = self else { return None };
+        Some(LeftOutList { list: directory.left_out(), original: volume.path.clone() })
     }
 
     pub(super) fn device(&self) -> Option<SourceDevice> {

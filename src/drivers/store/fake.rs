@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use mill_model::Bytes;
 use mill_model::backup::Snapshot;
 
-use super::{SaveSource, StoreAnswer, StoreError, StoreRequest, StoreTask, Stores};
+use super::{LeftOutList, SaveSource, StoreAnswer, StoreError, StoreRequest, StoreTask, Stores};
 use crate::tree;
 
 #[derive(Debug, Clone, Default)]
@@ -46,17 +46,19 @@ impl Stores for FakeStores {
             }
             StoreTask::Save { series, at, written_by, sources } => {
                 let first = all.len();
-                for SaveSource { directory, subject, .. } in sources {
+                for SaveSource { directory, subject, left_out, .. } in sources {
                     // The directories of forgotten snapshots stay, so no id is used twice.
                     let number = fs::read_dir(store).map_err(StoreError::failed)?.count();
                     let id = format!("{number:08x}").repeat(8);
-                    copy(&directory, &store.join(&id)).map_err(StoreError::failed)?;
+                    let saved = store.join(&id);
+                    copy(&directory, &saved).map_err(StoreError::failed)?;
+                    left_out.map_or(Ok(()), |it| add_left_out(&it, &saved)).map_err(StoreError::failed)?;
                     all.push(Snapshot {
                         id,
                         series: series.clone(),
                         subject,
                         at,
-                        bytes: Bytes(size(&directory)),
+                        bytes: Bytes(size(&saved)),
                         written_by,
                     });
                 }
@@ -75,6 +77,15 @@ impl Stores for FakeStores {
         };
         Ok(StoreAnswer { snapshots, ..StoreAnswer::default() })
     }
+}
+
+fn add_left_out(LeftOutList { list, original }: &LeftOutList, to: &Path) -> io::Result<()> {
+    for file in tree::LeftOutFiles::open(list, original)? {
+        let mut file = file?;
+        let mut saved = File::create(to.join(&file.entry.path))?;
+        io::copy(&mut file, &mut saved)?;
+    }
+    Ok(())
 }
 
 fn size(path: &Path) -> u64 {

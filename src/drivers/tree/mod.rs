@@ -1,6 +1,7 @@
 //! Copies and mirrors directory trees. `mill-local` reads and writes them, for the command line too.
 
 mod change_times;
+mod left_out;
 pub mod mirror;
 
 #[cfg(test)]
@@ -16,6 +17,7 @@ pub use mill_local::tree::{Attributes, Entry, Kind, OpenEntry, Ownership, TreeWr
 use rustix::io::Errno;
 
 pub use change_times::ChangeTimes;
+pub use left_out::{LeftOutFile, LeftOutFiles};
 
 /// Copies the entries of `from` into the directory `to`. Fails as soon as the copy isn't wanted any more.
 pub(crate) fn copy(from: &File, to: &File, is_wanted: &dyn Fn() -> bool) -> io::Result<()> {

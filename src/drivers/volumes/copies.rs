@@ -39,6 +39,11 @@ impl SnapshotDirectory {
     pub fn change_times(&self) -> PathBuf {
         self.0.join("change-times")
     }
+
+    /// The place for their [`crate::tree::LeftOutFiles`].
+    pub fn left_out(&self) -> PathBuf {
+        self.0.join("left-out")
+    }
 }
 
 impl Drop for SnapshotDirectory {

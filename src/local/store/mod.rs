@@ -110,8 +110,17 @@ pub struct SaveSource {
     pub parent: Option<String>,
     /// For a copy: a file with the change times of the original's files (`ChangeTimes` in `mill-drivers`).
     pub change_times: Option<PathBuf>,
+    /// For a copy: the files that belong to it, but are only in the original.
+    pub left_out: Option<LeftOutList>,
     /// Set if the directory is in a device-mapper snapshot.
     pub device: Option<SourceDevice>,
+}
+
+/// The arguments of `LeftOutFiles::open` in `mill-drivers`.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct LeftOutList {
+    pub list: PathBuf,
+    pub original: PathBuf,
 }
 
 /// A device-mapper snapshot that a backup reads.

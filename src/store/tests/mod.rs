@@ -2,6 +2,7 @@
 
 mod bucket;
 mod damage;
+mod left_out;
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -131,6 +132,7 @@ impl Scene {
             subject: Subject::Volume(volume),
             parent: parent.map(|parent| parent.id.clone()),
             change_times: None,
+            left_out: None,
             device: None,
         }
     }

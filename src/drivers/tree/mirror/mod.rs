@@ -11,7 +11,7 @@
 
 mod log;
 mod original;
-mod wire;
+pub(super) mod wire;
 
 use std::fs::File;
 use std::io;

@@ -19,7 +19,8 @@ use sha2::{Digest as _, Sha256};
 
 use self::clones::Clones;
 use super::{Batch, Mirror, Progress, wire};
-use crate::tree::{ChangeTimes, Kind, OpenEntry, Walk, at};
+use crate::tree::left_out::Version;
+use crate::tree::{ChangeTimes, Entry, Kind, LeftOutFiles, OpenEntry, Walk, at};
 
 const BLOCK: u64 = MIRROR_BLOCK_BYTES as u64;
 
@@ -28,6 +29,9 @@ const SETTLED_SECONDS: u64 = 2;
 
 /// Entries and blocks that one batch looks at, changed or not. They take a part of a second.
 const STEPS_PER_BATCH: usize = 256;
+
+/// Size from which a file is never left out. If it changed just before the pause, all of it would be copied within that.
+const LEFT_OUT_BYTES_MAX: u64 = 64 << 20;
 
 /// A block's number, big-endian, and the first half of its SHA-256. They sort as the numbers do.
 type BlockHash = [u8; 24];
@@ -40,6 +44,8 @@ pub struct Original {
     pass: Option<Pass>,
     /// Files that last changed before this second had no dirty pages at the latest `syncfs`.
     synced: i64,
+    /// Files that last changed before this second may be left out of the copy.
+    saved: Option<i64>,
     clones: Clones,
 }
 
@@ -57,7 +63,9 @@ struct CopiedEntry {
     is_directory: bool,
     is_file: bool,
     /// Inode and change time of the original when it was read. `None` if they prove nothing.
-    version: Option<(u64, i64, i64)>,
+    version: Option<Version>,
+    /// Set if the copy lacks this file.
+    left_out: Option<Box<Entry>>,
     /// Those that aren't all zeros.
     blocks: Vec<BlockHash>,
 }
@@ -72,6 +80,8 @@ struct Pass {
     file: Option<OpenFile>,
     /// Change times before this second are trusted.
     settled: i64,
+    /// Files that last changed before this second are left out.
+    left_out_before: Option<i64>,
 }
 
 #[derive(Debug)]
@@ -86,7 +96,19 @@ struct OpenFile {
 
 impl Original {
     pub fn reopen(directory: &Path, CopyIndex { known, synced }: CopyIndex) -> io::Result<Self> {
-        Ok(Self { root: File::open(directory)?, known, pass: None, synced, clones: Clones::default() })
+        Ok(Self {
+            root: File::open(directory)?,
+            known,
+            pass: None,
+            synced,
+            saved: None,
+            clones: Clones::default(),
+        })
+    }
+
+    /// Leaves the files that haven't changed since this time out of the copy. [`Self::write_left_out`] lists them.
+    pub fn leave_out_files_before(&mut self, saved_at: Timestamp) {
+        self.saved = i64::try_from(saved_at.0 / 1000).ok();
     }
 
     /// Ends the work after a complete pass. A file that may still have dirty mapped pages is read again next time, because a write to
@@ -107,7 +129,8 @@ impl Original {
         }
         let (walk, ahead) =
             (Walk::new(self.root.try_clone()?, PathBuf::new()), std::mem::take(&mut self.known).into());
-        self.pass = Some(Pass { walk, ahead, found: None, file: None, settled });
+        let left_out_before = self.saved.map(|saved| saved.min(self.synced));
+        self.pass = Some(Pass { walk, ahead, found: None, file: None, settled, left_out_before });
         Ok(())
     }
 
@@ -161,6 +184,11 @@ impl Original {
         ChangeTimes::write(file, times)
     }
 
+    /// Writes the list for [`LeftOutFiles::open`].
+    pub fn write_left_out(&self, list: &Path) -> io::Result<()> {
+        LeftOutFiles::write(list, self.known.iter().filter_map(|it| it.left_out.as_deref().zip(it.version)))
+    }
+
     /// Returns what a pass has found, for the [`Self::learn`] of another tree whose copy this one is.
     pub fn into_inventory(self) -> Vec<Vec<u8>> {
         let (mut parts, mut part, mut bytes) = (vec![], pb::MirrorInventory::default(), 0);
@@ -197,8 +225,8 @@ impl Original {
                     path,
                     is_directory,
                     is_file,
-                    version: None,
                     blocks: blocks.to_vec(),
+                    ..CopiedEntry::default()
                 }),
             }
         }
@@ -226,7 +254,7 @@ impl Pass {
         let is_gone =
             |old: &mut CopiedEntry| self.found.as_ref().is_none_or(|found| old.path < found.entry.path);
         if let Some(gone) = self.ahead.pop_front_if(is_gone) {
-            changes.push(Change::Remove(wire::path(&gone.path)));
+            changes.extend(gone.left_out.is_none().then(|| Change::Remove(wire::path(&gone.path))));
             return Ok(true);
         }
         let Some(found) = self.found.take() else { return Ok(false) };
@@ -255,6 +283,12 @@ impl Pass {
             Some(old) if version.is_some() && (old.version, old.is_file) == (version, is_file) => {
                 return Some(old);
             }
+            None if is_file && version.is_some() && self.may_leave_out(&metadata) => {
+                let known =
+                    CopiedEntry { path: entry.path.clone(), is_file, version, ..CopiedEntry::default() };
+                return Some(CopiedEntry { left_out: Some(Box::new(entry)), ..known });
+            }
+            Some(old) if old.left_out.is_some() => None,
             Some(old) if old.is_directory != is_directory => {
                 changes.push(Change::Remove(wire::path(&old.path)));
                 None
@@ -263,14 +297,21 @@ impl Pass {
         };
         let message = wire::entry(&entry);
         changes.push(if old.is_some() { Change::Update(message) } else { Change::Create(message) });
-        let known = CopiedEntry { path: entry.path, is_directory, is_file, version, blocks: vec![] };
+        let known =
+            CopiedEntry { path: entry.path, is_directory, is_file, version, ..CopiedEntry::default() };
         let Some(file) = file.filter(|_| is_file) else { return Some(known) };
         let ahead = old.unwrap_or_default().blocks.into();
         self.file = Some(OpenFile { file, size: metadata.len(), next: 0, ahead, known });
         None
     }
 
-    fn version(&self, metadata: &Metadata) -> Option<(u64, i64, i64)> {
+    /// A file with several names is needed for the links to it.
+    fn may_leave_out(&self, metadata: &Metadata) -> bool {
+        let is_old = self.left_out_before.is_some_and(|before| metadata.ctime() < before);
+        is_old && metadata.nlink() == 1 && metadata.len() < LEFT_OUT_BYTES_MAX
+    }
+
+    fn version(&self, metadata: &Metadata) -> Option<Version> {
         (metadata.ctime() < self.settled).then(|| (metadata.ino(), metadata.ctime(), metadata.ctime_nsec()))
     }
 }

@@ -10,7 +10,7 @@ use pb::tree_entry::Kind as Message;
 
 use crate::tree::{Attributes, Entry, Kind};
 
-pub(super) fn entry(entry: &Entry) -> pb::TreeEntry {
+pub(in crate::tree) fn entry(entry: &Entry) -> pb::TreeEntry {
     let Attributes { mode, uid, gid, modified: (modified_seconds, modified_nanoseconds), extended } =
         entry.attributes.clone();
     let kind = match &entry.kind {
@@ -33,7 +33,7 @@ pub(super) fn entry(entry: &Entry) -> pb::TreeEntry {
     }
 }
 
-pub(super) fn read_entry(message: pb::TreeEntry) -> io::Result<Entry> {
+pub(in crate::tree) fn read_entry(message: pb::TreeEntry) -> io::Result<Entry> {
     let pb::TreeEntry { path, kind, mode, uid, gid, modified_seconds, modified_nanoseconds, extended } =
         message;
     let kind = match kind.ok_or_else(unknown)? {
