@@ -309,4 +309,7 @@ pub struct ProjectBackups {
     pub backups: Vec<StoredBackup>,
     /// Those of volumes that it had stopped using by then.
     pub left_out: Vec<StoredBackup>,
+    /// The anonymous volumes whose replicas had another volume at that time.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub displaced: Vec<VolumeId>,
 }

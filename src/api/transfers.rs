@@ -95,6 +95,9 @@ pub struct TransferRequest {
     /// The volumes that `together` leaves out.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub except: Vec<VolumeName>,
+    /// True if a restored anonymous volume goes to its replica even if that has a newer one, which is then kept unused.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub displaces: bool,
     /// True if an import may only create the volume, and is refused if it exists.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub only_new: bool,

@@ -33,7 +33,7 @@ pub struct VolumeOwner {
 }
 
 impl VolumeOwner {
-    pub(crate) fn has_place_of(&self, other: &Self) -> bool {
+    pub fn has_place_of(&self, other: &Self) -> bool {
         self.service == other.service && self.slot == other.slot && self.path == other.path
     }
 }

@@ -11,7 +11,7 @@ use mill_model::limits::{REPLACED_KEPT_FOR, VOLUMES_MAX};
 use mill_model::{AllocId, DeployId, NodeId, ProjectName, SecretId, Timestamp, VolumeId};
 
 use crate::anonymous::VolumeOwner;
-use crate::level::{DATA_ORIGINS, DELETIONS};
+use crate::level::{BACKUP_HISTORY, DATA_ORIGINS, DELETIONS};
 use crate::secret::Secret;
 use crate::transfer::{Transfer, TransferKind};
 use crate::volume::Volume;
@@ -120,17 +120,19 @@ impl Cluster {
 
     /// Returns the use that an anonymous volume has with the data of a transfer. If another volume has taken that data's place, one
     /// of the two is outdated. A revert asks for the earlier data, but the restore of a whole project also brings back volumes that
-    /// the project had replaced itself.
+    /// the project had replaced itself. So a restore asks for it by the transfer's own time as that of the last use.
     pub(crate) fn reclaim_place(
         &mut self,
         id: &VolumeId,
         transfer: &Transfer,
     ) -> Result<Option<VolumeOwner>, Rejected> {
-        let is_revert = transfer.kind == TransferKind::Import;
         let saved = transfer.origins.get(&id.name).and_then(|origin| origin.owner.clone());
+        let displaces = transfer.kind == TransferKind::Import
+            || self.level >= BACKUP_HISTORY
+                && saved.as_ref().is_some_and(|it| it.used_at == transfer.stamp());
         let present = self.volumes.get(id).map(|volume| volume.owner.clone());
         let earlier = match &present {
-            Some(_) => saved.filter(|owner| is_revert && !owner.path.is_empty()),
+            Some(_) => saved.filter(|owner| displaces && !owner.path.is_empty()),
             None => saved.or_else(|| self.deletions.get(id)?.owner.clone()),
         };
         let present = present.flatten();
@@ -150,7 +152,7 @@ impl Cluster {
         if self.level < DATA_ORIGINS {
             return Ok(None);
         }
-        if !is_revert && owner.used_at < other.used_at {
+        if !displaces && owner.used_at < other.used_at {
             return Ok(Some(VolumeOwner { path: String::new(), ..owner }));
         }
 

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use mill_model::adoption::Adoption;
+use mill_model::choices::ServicePort;
 use mill_model::compose::ProjectOrigin;
 use mill_model::limits::PURGED_NAMES_MAX;
 use mill_model::spec::defaults::UPDATE_DEADLINE;
@@ -89,12 +90,32 @@ impl Cluster {
         }
     }
 
+    /// Lists the ports that were closed before a purge, and have been published since without `--open-port`. They would serve
+    /// the data that returns.
+    pub fn ports_reopened_since_purge(&self, project: &ProjectName) -> BTreeSet<ServicePort> {
+        let mut ports = BTreeSet::new();
+        let earlier = self.purged_projects.get(project).and_then(|it| it.origin.as_ref()?.choices.as_ref());
+        let (Some(earlier), Some(present)) = (earlier, self.projects.get(project)) else { return ports };
+        let deployed = present.spec();
+        for spec in self.open_deploys(project).map(|deploy| &*deploy.target).chain([&deployed]) {
+            ports.extend(ServicePort::all(spec).map(|(port, _)| port));
+        }
+        let opened = self.choices(project).open_ports;
+        ports.retain(|port| earlier.closed_ports.contains(port) && !opened.contains(port));
+        ports
+    }
+
     pub(crate) fn restore_settings(&mut self, project: &ProjectName) {
         let Some(PurgedProject { origin, adoption, .. }) = self.purged_projects.remove(project) else {
             return;
         };
         if let Some(present) = self.origins.get_mut(project) {
+            let opened = present.choices.as_ref().map(|it| it.open_ports.clone()).unwrap_or_default();
             keep_choices(present, origin.as_ref());
+            if let Some(choices) = &mut present.choices {
+                choices.closed_ports.retain(|port| !opened.contains(port));
+                choices.open_ports = opened;
+            }
         } else if let Some(origin) = origin {
             self.origins.insert(project.clone(), origin);
         }

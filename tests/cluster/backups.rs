@@ -143,6 +143,7 @@ async fn volumes_of_a_service_are_saved_with_the_state_and_expired_restored_and_
         backup: None,
         together: true,
         except: vec![],
+        displaces: false,
         only_new: false,
         clean_task: None,
     };

@@ -74,6 +74,63 @@ fn restore_takes_each_volume_of_that_time_once() {
 }
 
 #[test]
+fn service_gets_the_anonymous_volume_of_that_time_although_it_has_a_newer_one() {
+    for (lost_by, way_back) in
+        [(&["compose up -d -V"][..], "restore"), (&["compose up -d -V", "down -v --yes"], "revert")]
+    {
+        run_test(async || {
+            let (node, client, _store) = deployed("up").await;
+            client.write("compose.yaml", &TWO_VOLUMES.replace("'old:/old'", "'old:/old', /queue"));
+            client.expect("up", Exit::Ok).await;
+            let queue = || {
+                let running = node.fakes.containers.running();
+                let db =
+                    node.fakes.containers.started().into_iter().rfind(|it| running.contains(&it.name))?;
+                Some(db.mounts.iter().find(|it| it.path == "/queue")?.source.join("rows"))
+            };
+            fs::write(queue().unwrap(), "then").unwrap();
+            client.expect("backup now", Exit::Ok).await;
+            pass(secs(10)).await;
+            let then = node.fakes.clock.now();
+            for line in lost_by {
+                pass(secs(60)).await;
+                client.expect(line, Exit::Ok).await;
+                queue().into_iter().for_each(|rows| fs::write(rows, "later").unwrap());
+            }
+
+            client.expect(&format!("volume {way_back} --all --at {then} --yes"), Exit::Ok).await;
+            client.expect("up", Exit::Ok).await;
+            until("the service has its earlier rows", async || {
+                let found = queue().and_then(|rows| fs::read_to_string(rows).ok());
+                if found.as_deref() == Some("then") { Ok(()) } else { Err(format!("{way_back}: {found:?}")) }
+            })
+            .await;
+        });
+    }
+}
+
+#[test]
+fn no_service_runs_until_all_volumes_are_restored() {
+    run_test(async || {
+        let (node, client, _store) = deployed("up").await;
+        let worker = "  worker: {image: registry.test/worker:v1, restart: always, volumes: ['queue:/queue']}\nvolumes: {queue: {}, ";
+        client.write("compose.yaml", &TWO_VOLUMES.replace("volumes: {", worker));
+        for line in ["up", "backup now"] {
+            client.expect(line, Exit::Ok).await;
+        }
+        let before = node.fakes.clock.now();
+        client.expect("volume restore --all --yes", Exit::Ok).await;
+
+        let cluster = node.cluster();
+        let stamps = || cluster.volumes.values().map(|it| it.stamp().unwrap());
+        assert!(stamps().min().unwrap() >= before && stamps().min() < stamps().max());
+        let mut replicas = cluster.allocs.values().filter(|it| it.is_wanted());
+        assert!(replicas.all(|it| Some(it.placed_at) >= stamps().max()));
+        assert_eq!(node.fakes.containers.running().len(), 2);
+    });
+}
+
+#[test]
 fn revert_after_two_deletions_names_the_way_to_the_first_data() {
     run_test(async || {
         let (node, client, _store) = deployed("up").await;
@@ -104,6 +161,29 @@ fn closed_port_stays_closed_after_a_purge_and_each_way_back() {
             }
             let cluster = node.cluster();
             assert!(cluster.claimed_services().all(|(_, spec)| spec.listen.is_empty()), "{way_back}");
+        });
+    }
+}
+
+#[test]
+fn earlier_data_does_not_return_to_a_port_that_was_published_since_the_purge() {
+    for (way_back, choice, published) in [("revert", "close", 0), ("restore", "open", 1)] {
+        run_test(async || {
+            let (node, client, _store) = deployed("up --close-port db:5432").await;
+            ["notes/data", "notes/old"].iter().for_each(|it| fs::write(rows(&node, it), "real").unwrap());
+            for line in ["backup now", "down --purge --yes", "up --yes"] {
+                client.expect(line, Exit::Ok).await;
+            }
+            let way_back = format!("volume {way_back} --all --yes");
+            let refused = client.expect(&way_back, Exit::Refused).await;
+            assert!(refused.contains("--close-port db:5432"), "{refused}");
+            assert!(!rows(&node, "notes/data").exists());
+
+            for line in [&format!("up --{choice}-port db:5432"), &way_back, "up"] {
+                client.expect(line, Exit::Ok).await;
+            }
+            has_rows(&node, "notes/data", "real").await;
+            assert_eq!(node.cluster().claimed_services().flat_map(|(_, it)| &it.listen).count(), published);
         });
     }
 }

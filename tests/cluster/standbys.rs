@@ -116,6 +116,7 @@ async fn move_sends_only_the_changes_to_the_standby_node() {
         backup: None,
         together: false,
         except: vec![],
+        displaces: false,
         only_new: false,
         clean_task: None,
     };
@@ -155,6 +156,7 @@ async fn missing_volume_keeps_its_copy_and_fails_over_while_its_node_is_up() {
             backup: None,
             together: false,
             except: vec![],
+            displaces: false,
             only_new: false,
             clean_task: None,
         };

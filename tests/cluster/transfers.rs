@@ -39,6 +39,7 @@ async fn begin(api: &Api, kind: TransferKind, node: Option<usize>) -> Transfer {
             backup: None,
             together: false,
             except: vec![],
+            displaces: false,
             only_new: false,
             clean_task: None,
         },
@@ -123,6 +124,7 @@ async fn move_within_the_only_node_gives_a_size_and_keeps_the_last_writes() {
         backup: None,
         together: false,
         except: vec![],
+        displaces: false,
         only_new: false,
         clean_task: None,
     };

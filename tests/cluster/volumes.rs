@@ -140,6 +140,7 @@ async fn volume_that_cannot_be_removed_blocks_no_other_and_names_the_cause() {
         backup: None,
         together: false,
         except: vec![],
+        displaces: false,
         only_new: false,
         clean_task: None,
     };

@@ -2,6 +2,7 @@
 
 use mill_api::secrets::{self, ErasedVersions};
 use mill_api::transfers::BackupSecret;
+use mill_api::{ApiError, Code};
 use mill_control::backups::{History, secrets_of};
 use mill_fsm::level::BACKUP_HISTORY;
 use mill_fsm::{Cluster, DataCommand};
@@ -52,11 +53,23 @@ pub(super) async fn restore_settings(
     Call { server, caller, .. }: &Call,
     project: &ProjectName,
 ) -> Answer<()> {
-    let purged_at = server.cluster().purged_projects.get(project).map(|purged| purged.at);
-    if purged_at.is_some_and(|at| server.may_recover(caller, project, at)) {
-        let command = DataCommand::RestoreProject(project.clone()).into();
-        server.propose(&caller.for_part("/settings").doing("settings"), command).await?;
+    let cluster = server.cluster();
+    let purged_at = cluster.purged_projects.get(project).map(|purged| purged.at);
+    if !purged_at.is_some_and(|at| server.may_recover(caller, project, at)) {
+        return Ok(());
     }
+    if let Some(port) = cluster.ports_reopened_since_purge(project).first() {
+        return Err(ApiError::new(
+            Code::Conflict,
+            format!("the earlier data of `{project}` would be served at {port}"),
+        )
+        .because("that port was closed before the purge, and is published now")
+        .hint(format!(
+            "run `mill up --close-port {port}` first, or confirm it with `mill up --open-port {port}`"
+        )));
+    }
+    let command = DataCommand::RestoreProject(project.clone()).into();
+    server.propose(&caller.for_part("/settings").doing("settings"), command).await?;
     Ok(())
 }
 

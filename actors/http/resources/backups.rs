@@ -59,6 +59,7 @@ async fn list_project(call: Call, project: ProjectName, query: BackupQuery) -> A
     Ok(ProjectBackups {
         backups: describe_all(&history, &found.chosen),
         left_out: describe_all(&history, &found.left_out),
+        displaced: found.displaced,
     })
 }
 

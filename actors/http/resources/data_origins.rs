@@ -49,6 +49,14 @@ pub(super) fn add_to_restore(
     }
 }
 
+/// Makes the restored anonymous volumes take their places from the present ones (see `Cluster::reclaim_place`).
+pub(super) fn mark_as_newest(transfer: &mut Transfer) {
+    let stamp = transfer.stamp();
+    for owner in transfer.origins.values_mut().filter_map(|origin| origin.owner.as_mut()) {
+        owner.used_at = stamp;
+    }
+}
+
 pub(super) fn add_to_revert(cluster: &Cluster, transfer: &mut Transfer, copies: &[ReplacedCopy]) {
     if cluster.level < DATA_ORIGINS {
         return;
@@ -60,6 +68,18 @@ pub(super) fn add_to_revert(cluster: &Cluster, transfer: &mut Transfer, copies: 
             cluster.former_origin(volume, *replaced_at).cloned()
         };
         transfer.origins.extend(origin.map(|origin| (volume.name.clone(), origin)));
+    }
+
+    // Of two volumes that had one place, the one that was deleted first had it at the time that the revert returns to.
+    let known = transfer.origins.clone();
+    let owner_of = |copy: &ReplacedCopy| known.get(&copy.volume.name)?.owner.as_ref();
+    for copy in copies {
+        let earlier = copies.iter().filter(|other| other.replaced_at < copy.replaced_at);
+        if let Some(owner) = transfer.origins.get_mut(&copy.volume.name).and_then(|it| it.owner.as_mut())
+            && earlier.filter_map(owner_of).any(|other| other.has_place_of(owner))
+        {
+            owner.path.clear();
+        }
     }
 }
 

@@ -138,13 +138,13 @@ async fn revert(call: Call, id: VolumeId, request: RevertRequest) -> Answer<Tran
             sources.push(copy_here(&call, &VolumeId::new(&id.project, name), *to).await?);
         }
     }
+    if source.reclaimable.is_some() {
+        backup_secrets::restore_settings(&call, &id.project).await?;
+    }
     // The secrets come first, so that an interruption can't leave the data without them.
     if source.reclaimable.is_some() && has_secrets_to_restore(&call, &id.project)? {
         let restore = DataCommand::RestoreSecrets(id.project.clone());
         server.propose(&caller.for_part("/secrets").doing("secrets"), restore.into()).await?;
-    }
-    if source.reclaimable.is_some() {
-        backup_secrets::restore_settings(&call, &id.project).await?;
     }
     let cluster = server.cluster();
     let group = (id.project.clone(), sources.iter().map(|it| (it.volume.name.clone(), it.size)).collect());

@@ -159,6 +159,9 @@ async fn begin(call: Call, id: VolumeId, request: TransferRequest) -> Answer<Tra
     if request.kind == TransferKind::Restore {
         data_origins::add_to_restore(&cluster, &mut transfer, &id, &set);
     }
+    if request.displaces {
+        data_origins::mark_as_newest(&mut transfer);
+    }
     data_origins::check_copy(&cluster, &transfer)?;
     if is_budgeted {
         replaced_budget::check_transfer(&call, &transfer).await?;

@@ -81,6 +81,7 @@ async fn scoped_token_leaves_transfer_slots_for_others() {
         backup: None,
         together: false,
         except: vec![],
+        displaces: false,
         only_new: false,
         clean_task: None,
     };

@@ -34,6 +34,7 @@ pub(crate) const fn request(kind: TransferKind) -> TransferRequest {
         backup: None,
         together: false,
         except: vec![],
+        displaces: false,
         only_new: false,
         clean_task: None,
     }

@@ -1,6 +1,7 @@
 //! Chooses the backups that return a whole project to one time.
 
 use mill_model::backup::Snapshot;
+use mill_model::volume::ReplicaPath;
 use mill_model::{ProjectName, Timestamp, VolumeId};
 
 use super::History;
@@ -13,6 +14,8 @@ pub struct ProjectBackups<'a> {
     pub chosen: Vec<&'a Snapshot>,
     /// Those of volumes that the project had stopped using by then.
     pub left_out: Vec<&'a Snapshot>,
+    /// The anonymous volumes that have taken the place of a chosen one since.
+    pub displaced: Vec<VolumeId>,
 }
 
 impl<'a> History<'a> {
@@ -36,8 +39,18 @@ impl<'a> History<'a> {
                 || record.unused_volumes.contains(&id.name) && returns
                 || at.is_none() && is_used_now
         };
-        let (chosen, left_out) = found.iter().partition(|it| it.volume().is_some_and(|it| is_wanted(&it.id)));
-        ProjectBackups { chosen, left_out }
+        let (chosen, left_out): (Vec<&Snapshot>, _) =
+            found.iter().partition(|it| it.volume().is_some_and(|it| is_wanted(&it.id)));
+
+        let saved = || chosen.iter().filter_map(|snapshot| snapshot.volume());
+        let displaced = cluster.anonymous_volumes(project).filter(|(id, _, owner)| {
+            let place =
+                ReplicaPath { service: owner.service.clone(), slot: owner.slot, path: owner.path.clone() };
+            let mut earlier = saved().filter(|it| it.replica.as_ref() == Some(&place)).peekable();
+            !owner.path.is_empty() && earlier.peek().is_some() && earlier.all(|it| it.id != **id)
+        });
+        let displaced = displaced.map(|(id, ..)| id.clone()).collect();
+        ProjectBackups { chosen, left_out, displaced }
     }
 
     fn last_until(&self, id: &VolumeId, at: Timestamp) -> Option<&'a Snapshot> {

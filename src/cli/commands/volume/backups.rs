@@ -71,6 +71,7 @@ impl RestoreArgs {
             backup: self.from.clone(),
             together: !self.only,
             except: vec![],
+            displaces: false,
             only_new: false,
             clean_task: None,
         }

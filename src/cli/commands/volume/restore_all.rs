@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use mill_api::allocs::WorkloadKind;
 use mill_api::backups::{BackupQuery, OF_PROJECT, ProjectBackups, StoredBackup};
+use mill_api::nodes::NodeState;
 use mill_api::transfers::{BEGIN, Transfer, TransferKind, TransferRequest};
 use mill_api::{Api, ClientError, Code};
 use mill_model::text::{short_id, space};
@@ -11,7 +13,9 @@ use mill_model::{NodeName, ProjectName, Timestamp, VolumeId};
 use super::whole_project::{answer, existing_volumes};
 use crate::error::CliError;
 use crate::exit::Exit;
+use crate::project::run_state::{self, RunOptions};
 use crate::ui::Ui;
+use crate::ui::stderr::on_stderr;
 use crate::volumes::backups::stored;
 use crate::volumes::transfer::{follow, names, request, say_secrets};
 
@@ -33,10 +37,41 @@ impl Restore<'_> {
             return Err(CliError::new(Exit::Failed, message).hint("`mill volume backups` lists the backups"));
         }
         describe(ui, &found, &existing)?;
-        if with_volumes(&found.backups).any(|(id, _)| existing.contains(id)) {
+        require_nodes(api, &found.backups).await?;
+        let held = services_to_stop(api, project, &found.backups).await?;
+        if !held.services.is_empty() {
+            ui.say(
+                "the backups are restored in turn, so the project's services are stopped until all are done",
+            )?;
+        }
+        if !found.displaced.is_empty() || with_volumes(&found.backups).any(|(id, _)| existing.contains(id)) {
             ui.confirm("Replace all files in these volumes by their backups?", self.yes)?;
         }
 
+        let stays_stopped = |error: CliError| {
+            let names: Vec<String> = held.services.iter().map(|it| it.workload.to_string()).collect();
+            let hint = format!(
+                "services may be stopped; repeat the command, and then run `mill start {}`",
+                names.join(" ")
+            );
+            if names.is_empty() { error } else { error.hint(hint) }
+        };
+        on_stderr(ui, async |ui| run_state::stop(ui, api, &held).await).await.map_err(stays_stopped)?;
+        let done = self.restore_in_turn(ui, api, &found, &existing).await.map_err(stays_stopped)?;
+        let started = on_stderr(ui, async |ui| run_state::start(ui, api, &held).await).await;
+        started.map_err(|error| {
+            error.hint("the volumes are restored; `mill rollback` returns to an earlier version")
+        })?;
+        answer(ui, &done, "restored")
+    }
+
+    async fn restore_in_turn(
+        &self,
+        ui: &mut Ui<'_>,
+        api: &Api,
+        found: &ProjectBackups,
+        existing: &[VolumeId],
+    ) -> Result<Vec<Transfer>, CliError> {
         // A set is restored through one of its missing volumes, or the cluster would leave those out.
         let (present, missing): (Vec<_>, Vec<_>) =
             with_volumes(&found.backups).partition(|(id, _)| existing.contains(id));
@@ -46,7 +81,8 @@ impl Restore<'_> {
             if done.iter().any(|transfer| transfer.volumes.contains(&id.name)) {
                 continue;
             }
-            let request = self.request(backup, &found.backups, &existing, &done);
+            let request = self.request(backup, &found.backups, existing, &done);
+            let request = TransferRequest { displaces: !found.displaced.is_empty(), ..request };
             let attempt = async {
                 let mut begun = api.call(BEGIN, id, &request).await?;
                 begun.secrets.retain(|it| said.insert(it.secret.clone()));
@@ -60,7 +96,7 @@ impl Restore<'_> {
             })?;
             done.push(transfer);
         }
-        answer(ui, &done, "restored")
+        Ok(done)
     }
 
     /// Asks for a backup together with those of its set that are chosen too.
@@ -87,6 +123,47 @@ impl Restore<'_> {
     }
 }
 
+/// Refuses to restore a part of the project while the rest has to wait for its node.
+async fn require_nodes(api: &Api, backups: &[StoredBackup]) -> Result<(), CliError> {
+    let nodes = api.nodes().await?;
+    for volume in api.volumes().await? {
+        let is_down = nodes.iter().any(|node| node.name == volume.node && node.state == NodeState::Down);
+        if is_down
+            && !volume.deleted
+            && !volume.node_removed
+            && with_volumes(backups).any(|(id, _)| *id == volume.id())
+        {
+            return Err(CliError::new(
+                Exit::Refused,
+                format!("{} is on {}, which is down", volume.id(), volume.node),
+            )
+            .because("nothing was restored")
+            .hint(format!("bring the node back; if it is lost, run `mill remove {}` first", volume.node)));
+        }
+    }
+    Ok(())
+}
+
+/// Lists the running services if the backups need several transfers. One that still had its present data would write that into a
+/// restored database.
+async fn services_to_stop(
+    api: &Api,
+    project: &ProjectName,
+    backups: &[StoredBackup],
+) -> Result<RunOptions, CliError> {
+    let mut options = RunOptions::default();
+    let is_one_set = |first: &StoredBackup| {
+        with_volumes(backups).skip(1).all(|(id, it)| it.at == first.at && first.with.contains(&id.name))
+    };
+    if !backups.first().is_none_or(is_one_set) {
+        options.services = api.services().await?;
+        options.services.retain(|it| {
+            it.workload.project == *project && it.kind == WorkloadKind::Service && it.wanted > 0
+        });
+    }
+    Ok(options)
+}
+
 /// Returns the id of a volume's last backup up to a time.
 pub(super) async fn backup_at(
     ui: &mut Ui<'_>,
@@ -94,7 +171,7 @@ pub(super) async fn backup_at(
     id: &VolumeId,
     at: Timestamp,
 ) -> Result<String, CliError> {
-    let ProjectBackups { backups, left_out } = backups_at(ui, api, &id.project, Some(at)).await?;
+    let ProjectBackups { backups, left_out, .. } = backups_at(ui, api, &id.project, Some(at)).await?;
     let found = backups.into_iter().chain(left_out).find(|backup| backup.volume.as_ref() == Some(id));
     found.map(|backup| backup.id).ok_or_else(|| {
         CliError::new(Exit::Failed, format!("the store has no backup of `{id}` from before {at}"))
@@ -114,7 +191,7 @@ async fn backups_at(
         // Nodes before Mill 0.5 lack the route.
         Err(ClientError::Refused(error)) if error.code == Code::NotFound && at.is_none() => {
             backups.retain(|it| it.latest && it.volume.as_ref().is_some_and(|id| id.project == *project));
-            Ok(ProjectBackups { backups, left_out: vec![] })
+            Ok(ProjectBackups { backups, left_out: vec![], displaced: vec![] })
         }
         found => Ok(found?),
     }
@@ -131,8 +208,12 @@ fn describe(ui: &mut Ui<'_>, found: &ProjectBackups, existing: &[VolumeId]) -> R
         ))?;
     }
     let listed = || with_volumes(&found.backups).chain(with_volumes(&found.left_out));
-    for id in existing.iter().filter(|id| listed().all(|(other, _)| other != *id)) {
-        ui.say(&format!("warning: {id} has no backup, and keeps its present data"))?;
+    for id in existing {
+        if found.displaced.contains(id) {
+            ui.say(&format!("{id} is kept, but its service gets the volume that it had then"))?;
+        } else if listed().all(|(other, _)| other != id) {
+            ui.say(&format!("warning: {id} has no backup of that time, and keeps its present data"))?;
+        }
     }
     Ok(())
 }

@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use mill_api::Api;
 use mill_api::transfers::{
     ALL_REPLACED, BEGIN, REPLACED, REVERT, ReplacedData, RevertRequest, Transfer, TransferKind,
     TransferRequest,
 };
 use mill_api::volumes::Volume;
+use mill_api::{Api, ClientError, Code};
 use mill_model::names::VolumeName;
 use mill_model::text::space;
 use mill_model::{NodeName, ProjectName, Timestamp, VolumeId};
@@ -32,7 +32,11 @@ pub(super) async fn revert(
     let existing = existing_volumes(api, project).await?;
     let mut by_node: BTreeMap<NodeName, BTreeMap<VolumeName, u64>> = BTreeMap::new();
     let mut listed = vec![];
-    let mut kept = api.call(ALL_REPLACED, &(), &()).await.unwrap_or_default();
+    let mut kept = match api.call(ALL_REPLACED, &(), &()).await {
+        // Nodes before Mill 0.4 lack the route.
+        Err(ClientError::Refused(error)) if error.code == Code::NotFound => vec![],
+        kept => kept?,
+    };
     kept.retain(|data| !data.standby && data.volume.as_ref().is_some_and(|id| id.project == *project));
     let chosen = match at {
         Some(at) => data_at(api, &kept, project, at).await?,
@@ -58,6 +62,7 @@ pub(super) async fn revert(
     if by_node.is_empty() {
         return Err(CliError::new(Exit::Failed, format!("{project} has no deleted volume to bring back"))
             .because("deleted data is kept for a day, and `--all` needs Mill 0.4 on the nodes")
+            .hint("to undo a restore, add `--at` with a time just before it")
             .hint(format!("`mill volume replaced` lists all kept data; `mill volume restore --all -p {project}` uses the backups")));
     }
     ui.confirm(&format!("Revert {} to the data from before the deletion?", listed.join(", ")), yes)?;
