@@ -32,15 +32,22 @@ impl Project {
 }
 
 impl Cluster {
-    /// Returns the workload and the mount that name a directory in the present config.
+    /// Returns the workload and the mount that name a directory in the present config, or in that of a deploy which waits for its backup.
     pub fn directory_owner(&self, id: &VolumeId) -> Option<(&WorkloadName, &NodeMount)> {
         let volume = self.volumes.get(id).filter(|volume| !volume.is_deleted)?;
         let source = volume.directory.as_ref()?;
         let names_it = |mount: &&NodeMount| {
             !mount.read_only && mount.volume.as_ref() == Some(&id.name) && mount.source == *source
         };
-        let workloads = self.projects.get(&id.project)?.pinned_workloads();
-        workloads
+        let present = self.projects.get(&id.project).into_iter().flat_map(Project::pinned_workloads);
+        let waiting = self.deploys.values().filter(|deploy| {
+            deploy.outcome.is_none()
+                && deploy.project == id.project
+                && deploy.awaited_backups.contains(&id.name)
+        });
+        let coming = waiting.flat_map(|deploy| deploy.target.workloads());
+        present
+            .chain(coming.filter_map(|(name, container, place)| Some((name, container, pinned_node(place)?))))
             .filter(|(.., node)| **node == volume.node_name)
             .find_map(|(name, container, _)| Some((name, container.options.mounts.iter().find(names_it)?)))
     }

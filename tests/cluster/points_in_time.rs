@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use mill_api::backups::LIST;
 use mill_cli::Exit;
 use mill_drivers::clock::Clock as _;
+use mill_drivers::containers::Script;
 use mill_model::VolumeId;
 use tempfile::TempDir;
 
@@ -211,6 +212,39 @@ fn cluster_backs_up_before_a_new_image_also_for_a_renamed_service_and_the_raw_ap
         let stored = node.api().call(LIST, &(), &()).await.unwrap();
         for named in node.cluster().deploys.values().flat_map(|deploy| deploy.backups.values()) {
             assert!(stored.iter().any(|backup| backup.id == *named), "the history names {named}");
+        }
+    });
+}
+
+#[test]
+fn directory_is_backed_up_before_a_new_image_also_after_down_and_for_a_run() {
+    run_test(async || {
+        let (node, client, _store) = deployed("up").await;
+        node.fakes.containers.script("tool", Script { ends: Some((secs(1), 0)), ..Script::default() });
+        let file = |version: u32| {
+            let mounts = "volumes: [{type: bind, source: ./pgdata, target: /data, x-mill: {backup: {schedule: '0 3 1 1 *'}}}]";
+            format!(
+                "services:
+  db: {{image: registry.test/db:v{version}, restart: always, {mounts}}}
+  tool: {{image: registry.test/tool:v1, profiles: [tools], volumes: ['./pgdata:/data']}}"
+            )
+        };
+        client.write("pgdata/rows", "real");
+        for (version, lines, expected) in [
+            (1, &["up --yes", "compose run --rm tool"][..], 0),
+            (2, &["down", "up"], 1),
+            (2, &["down", "up"], 1),
+            (3, &["compose run -d db"], 2),
+        ] {
+            client.write("compose.yaml", &file(version));
+            for line in lines {
+                client.expect(line, Exit::Ok).await;
+            }
+            let backups = node.api().call(LIST, &(), &()).await.unwrap();
+            let own = backups
+                .iter()
+                .filter(|it| it.volume.as_ref().is_some_and(|id| id.name.as_str() == "dir-pgdata"));
+            assert_eq!(own.count(), expected, "{lines:?}");
         }
     });
 }

@@ -125,7 +125,7 @@ pub(crate) async fn run_steps(
 }
 
 /// Backs volumes up, and names them in the request.
-async fn back_up(
+pub(crate) async fn back_up(
     ui: &mut Ui<'_>,
     api: &Api,
     deployment: &mut Deployment,

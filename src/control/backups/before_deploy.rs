@@ -19,14 +19,25 @@ use super::{is_excluded, schedule_of};
 /// Age up to which a failed backup counts as the attempt for a deploy. A person may take that long to answer the question.
 const RECENT_FAILURE: Duration = Duration::from_mins(10);
 
-/// Lists the scheduled volumes whose writers get another image from a registry, also after the project was taken down.
+/// Lists the volumes that a client backs up before a deploy. A directory that only the deploy mounts again is left to the cluster.
 pub fn due_before(cluster: &Cluster, target: &ProjectSpec) -> Vec<VolumeName> {
+    let mut names = with_new_writers(cluster, target);
+    names.retain(|name| !cluster.is_former_directory(&VolumeId::new(&target.name, name)));
+    names
+}
+
+/// Lists the scheduled volumes whose writers get another image from a registry, also after the project was taken down.
+fn with_new_writers(cluster: &Cluster, target: &ProjectSpec) -> Vec<VolumeName> {
     let Some(store) = cluster.writable_store() else { return vec![] };
     let is_scheduled = |name: &VolumeName| {
         let own = target.services.iter().flat_map(|spec| &spec.backups).find(|policy| policy.volume == *name);
         let id = VolumeId::new(&target.name, name);
+        let returns = cluster.is_former_directory(&id) && !cluster.is_preview(&id.project);
         own.map_or(store.schedule.backups.is_some(), |policy| policy.schedule != NEVER)
-            && cluster.volumes.get(&id).is_some_and(|it| !it.is_missing() && !is_excluded(cluster, &id, it))
+            && cluster
+                .volumes
+                .get(&id)
+                .is_some_and(|it| !it.is_missing() && (returns || !is_excluded(cluster, &id, it)))
     };
 
     let project = &target.name;
@@ -53,7 +64,7 @@ pub fn due_before(cluster: &Cluster, target: &ProjectSpec) -> Vec<VolumeName> {
     names.into_iter().filter(is_scheduled).collect()
 }
 
-/// Lists the volumes of [`due_before`] that the client hasn't saved, or tried to.
+/// Lists the volumes that are due, and that the client hasn't saved, or tried to.
 pub fn left_to_cluster(
     cluster: &Cluster,
     target: &ProjectSpec,
@@ -68,7 +79,9 @@ pub fn left_to_cluster(
     let mut names = BTreeSet::new();
     if cluster.level >= BACKUP_HISTORY {
         names.extend(
-            due_before(cluster, target).into_iter().filter(|it| !backed_up.contains(it) && !has_failed(it)),
+            with_new_writers(cluster, target)
+                .into_iter()
+                .filter(|it| !backed_up.contains(it) && !has_failed(it)),
         );
     }
     names
@@ -111,10 +124,16 @@ fn writers<'a>(cluster: &'a Cluster, spec: &'a ProjectSpec) -> impl Iterator<Ite
         let named = container.persistent_volumes().filter(|mount| !mount.read_only);
         let anonymous = cluster.anonymous_volumes(&spec.name).filter(|(.., owner)| owner.service == *name);
         let directories = cluster.directories_of(&spec.name, container, place).into_iter();
+        let former = container.writable_mounts().filter_map(|mount| {
+            let id = VolumeId::new(&spec.name, mount.volume.as_ref()?);
+            let is_same = cluster.volumes.get(&id)?.directory.as_ref() == Some(&mount.source);
+            (is_same && cluster.is_former_directory(&id)).then_some((id.name, None))
+        });
         named
             .map(|mount| (mount.name.clone(), Some(mount.path.clone())))
             .chain(anonymous.map(|(id, _, owner)| (id.name.clone(), Some(owner.path.clone()))))
             .chain(directories.filter(|(.., may_write)| *may_write).map(|(id, ..)| (id.name.clone(), None)))
+            .chain(former)
             .map(|(volume, path)| Writer { name, image: &container.image, volume, path })
             .collect::<Vec<_>>()
     })

@@ -236,10 +236,25 @@ async fn prepare(
     let mut review = Review::new(intent.audience, "Run it anyway?");
     review.accept(ui, &findings)?;
     builds.run(ui, api, &mut deployment).await?;
+    // The run may be possible where a deploy of the files isn't.
+    if !is_tool(&deployment, intent.options)
+        && let Ok(forecast) = deployment.forecast(api).await
+    {
+        apply::back_up(ui, api, &mut deployment, &forecast.back_up_first, &mut review).await?;
+    }
     if has_dependencies {
         Box::pin(up::deploy(ui, target, &planner, &mut review)).await?;
     }
     Ok((deployment, steps))
+}
+
+/// Returns true if the project runs without this service. Its image is then never the deployed one, and each run would cause a backup.
+fn is_tool(deployment: &Deployment, options: &UpOptions) -> bool {
+    let Some(deployed) = deployment.compose.as_ref().map(|it| &it.model.deployed().services) else {
+        return true;
+    };
+    let is_deployed = |key: &String| deployed.keys().any(|name| name.as_str() == in_mill(key));
+    !deployed.is_empty() && !options.services.iter().any(is_deployed)
 }
 
 /// Returns the options that deploy the dependencies. They name no service if there are none.
