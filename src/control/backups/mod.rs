@@ -176,7 +176,7 @@ pub fn troubles(cluster: &Cluster, now: Timestamp, timings: &Timings) -> Vec<(Tr
     };
     let mut all: Vec<(Trouble, String)> = cluster.volumes.iter().filter_map(of_volume).collect();
     if let Some(BackupStore { state_backups, status, .. }) = cluster.writable_store() {
-        for id in cluster.backup_watches.keys().filter(|id| cluster.volumes.contains_key(*id)) {
+        for id in cluster.backup_watches.keys() {
             all.extend(watch::shrunk(cluster, id).map(|text| (Trouble::Shrunk(id.clone()), text)));
             if !all.iter().any(|(subject, _)| matches!(subject, Trouble::Volume(failed) if failed == id)) {
                 all.extend(

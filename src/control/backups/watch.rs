@@ -59,18 +59,37 @@ pub(super) fn shrunk(cluster: &Cluster, id: &VolumeId) -> Option<String> {
 pub(super) fn stopped(cluster: &Cluster, id: &VolumeId, now: Timestamp, timings: &Timings) -> Option<String> {
     let watch = cluster.backup_watches.get(id)?;
     let days = watch.interval_days?;
-    let volume = cluster.volumes.get(id)?;
-    if !is_in_use(cluster, id, volume) {
-        return None;
+    let last = watch.last.begun_at;
+    let is_overdue = |since: Timestamp| since.after(DAY * days).after(timings.backup_overdue_after) <= now;
+    if !cluster.volumes.get(id).is_some_and(|volume| is_in_use(cluster, id, volume)) {
+        let new = successor(cluster, id)?;
+        // From its first scheduled backup on, it has a record of its own.
+        let is_watched = cluster
+            .backup_watches
+            .get(&new)
+            .is_some_and(|it| it.interval_days.is_some_and(|own| own <= days));
+        let has_none =
+            schedule_of(cluster, &new).is_none() || is_overdue(cluster.volumes.get(&new)?.created_at);
+        return (!is_watched && has_none)
+            .then(|| format!("{id} was replaced by {new}, which lacks its schedule"));
     }
 
-    let last = watch.last.begun_at;
     if schedule_of(cluster, id).is_none() {
         return Some(format!("{id} has lost its schedule; its last backup is from {last}"));
     }
-    let expected = last.after(DAY * days);
-    (expected.after(timings.backup_overdue_after) <= now)
-        .then(|| format!("{id} has had none since {last}, although it had a shorter interval"))
+    is_overdue(last).then(|| format!("{id} has had none since {last}, although it had a shorter interval"))
+}
+
+/// Returns the volume that a service has where an earlier version had this one.
+fn successor(cluster: &Cluster, id: &VolumeId) -> Option<VolumeId> {
+    let project = cluster.projects.get(&id.project)?;
+    project.history.iter().rev().flat_map(|past| &past.target.services).find_map(|earlier| {
+        let path =
+            &earlier.container.persistent_volumes().find(|it| it.name == id.name && !it.read_only)?.path;
+        let mut mounts = project.services.get(&earlier.name)?.spec.container.persistent_volumes();
+        let present = mounts.find(|it| it.path == *path && it.name != id.name)?;
+        Some(VolumeId::new(&id.project, &present.name))
+    })
 }
 
 /// A directory is in use while a service writes to it, also if its mount no longer names the volume.

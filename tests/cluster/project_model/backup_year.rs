@@ -1,6 +1,6 @@
 //! Draws a year of a deployer's commands, and checks P21 after each day.
 //!
-//! The node's clock jumps from one night to the next. The model only remembers each backup that it has seen in the store, with the
+//! The node's clock jumps from one night to the next. The model only remembers each backup that it has known in the store, with the
 //! rows and the password of that time.
 
 use std::fs;
@@ -48,7 +48,7 @@ enum Step {
     Dismiss,
 }
 
-struct Seen {
+struct KnownBackup {
     backup: StoredBackup,
     rows: String,
     password: u32,
@@ -59,7 +59,7 @@ struct Year {
     /// On the node, because a remote client would refuse the certificates of the node's future. Only [`Step::Dismiss`] needs an admin.
     deployer: Client,
     dice: Dice,
-    seen: Vec<Seen>,
+    known: Vec<KnownBackup>,
     rows: String,
     password: u32,
     version: u32,
@@ -82,7 +82,7 @@ pub(super) async fn run(seed: u64) {
         deployer: Client::on_node(&node),
         node,
         dice: Dice(SeededRandom::new(seed)),
-        seen: vec![],
+        known: vec![],
         rows: String::new(),
         password: 0,
         version: 0,
@@ -186,11 +186,11 @@ impl Year {
 
         let at = protected[self.pick(protected.len())];
         self.deployer.expect(&format!("volume restore --all -p notes --at {at} --yes"), Exit::Ok).await;
-        let seen = self.seen.iter().find(|it| it.backup.at == at).unwrap();
-        has_rows(&self.node, VOLUME, &seen.rows).await;
-        assert_eq!(self.deployer.expect("secret get notes/key", Exit::Ok).await, seen.password.to_string());
-        self.rows = seen.rows.clone();
-        self.password = seen.password;
+        let known = self.known.iter().find(|it| it.backup.at == at).unwrap();
+        has_rows(&self.node, VOLUME, &known.rows).await;
+        assert_eq!(self.deployer.expect("secret get notes/key", Exit::Ok).await, known.password.to_string());
+        self.rows = known.rows.clone();
+        self.password = known.password;
         self.deploy("db").await;
     }
 
@@ -228,25 +228,25 @@ impl Year {
 
     async fn note_backups(&mut self) {
         for backup in self.stored().await {
-            if self.seen.iter().any(|it| it.backup.id == backup.id) {
+            if self.known.iter().any(|it| it.backup.id == backup.id) {
                 continue;
             }
-            if let Some(good) = self.seen.last().filter(|it| !it.rows.is_empty() && self.rows.is_empty()) {
+            if let Some(good) = self.known.last().filter(|it| !it.rows.is_empty() && self.rows.is_empty()) {
                 self.last_good = Some(good.backup.id.clone());
             }
-            self.seen.push(Seen { backup, rows: self.rows.clone(), password: self.password });
+            self.known.push(KnownBackup { backup, rows: self.rows.clone(), password: self.password });
         }
     }
 
     /// Lists the first backup of each of the last days.
-    fn protected(&self) -> Vec<&Seen> {
-        let day = |seen: &Seen| seen.backup.at.since(Timestamp(0)).as_secs() / DAY.as_secs();
-        let firsts = self.seen.chunk_by(|one, other| day(one) == day(other)).map(|day| &day[0]);
+    fn protected(&self) -> Vec<&KnownBackup> {
+        let day = |known: &KnownBackup| known.backup.at.since(Timestamp(0)).as_secs() / DAY.as_secs();
+        let firsts = self.known.chunk_by(|one, other| day(one) == day(other)).map(|day| &day[0]);
         firsts.filter(|it| self.age(it) < DAY * PROTECTED_DAYS).collect()
     }
 
-    fn age(&self, seen: &Seen) -> Duration {
-        self.node.fakes.clock.now().since(seen.backup.at)
+    fn age(&self, known: &KnownBackup) -> Duration {
+        self.node.fakes.clock.now().since(known.backup.at)
     }
 
     async fn check(&self) {
@@ -260,7 +260,7 @@ impl Year {
 
         let warnings = self.node.api().status().await.unwrap().warnings.concat();
         assert_eq!(warnings.contains("much smaller"), self.last_good.is_some(), "{warnings}");
-        let have_stopped = self.seen.last().is_some_and(|it| self.age(it) > DAY + secs(3 * 3600));
+        let have_stopped = self.known.last().is_some_and(|it| self.age(it) > DAY + secs(3 * 3600));
         if self.expects_backups && have_stopped {
             assert!(warnings.contains("backups have stopped"), "{warnings}");
         } else if self.policy < 4 {

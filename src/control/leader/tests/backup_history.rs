@@ -132,6 +132,16 @@ fn last_good_backup_of_an_emptied_volume_stays_until_it_is_dismissed() {
 }
 
 #[test]
+fn shrunk_backup_stays_a_problem_after_its_volume_is_deleted() {
+    let mut store = Store::new(nightly("x", 1));
+    store.pass_nights(0..1);
+    store.bytes = Bytes(0);
+    store.pass_nights(1..2);
+    store.world.cluster.volumes.remove(&id("x"));
+    assert_eq!(store.troubles(28), [Trouble::Shrunk(id("x"))]);
+}
+
+#[test]
 fn volume_that_loses_or_slows_its_schedule_is_a_problem_until_it_is_dismissed() {
     let stopped = vec![Trouble::Stopped(id("x"))];
     for (schedule, at_once) in [("never", stopped.clone()), ("0 3 1 1 *", vec![])] {
@@ -144,6 +154,19 @@ fn volume_that_loses_or_slows_its_schedule_is_a_problem_until_it_is_dismissed() 
         store.apply(DataCommand::DismissBackupProblems(id("x")).into());
         store.back_up(56);
         assert_eq!(store.troubles(999), []);
+    }
+}
+
+#[test]
+fn volume_without_a_schedule_in_the_place_of_one_with_backups_is_a_problem() {
+    for (schedule, expected) in [("never", vec![Trouble::Stopped(id("x"))]), ("0 3 * * *", vec![])] {
+        let mut store = Store::new(nightly("x", 2));
+        store.pass_nights(0..1);
+        let mut renamed = mounting("a", &["z", "y"], false);
+        renamed.container.volumes[0].path = "/x".to_owned();
+        renamed.backups = vec![BackupPolicy { schedule: schedule.to_owned(), ..nightly("z", 2) }];
+        deploy(&mut store.world, vec![renamed]);
+        assert_eq!(store.troubles(4), expected, "{schedule}");
     }
 }
 
