@@ -42,9 +42,12 @@ impl RunOptions {
 pub(crate) async fn stop(ui: &mut Ui<'_>, api: &Api, options: &RunOptions) -> Result<(), CliError> {
     let (running, stopped): (Vec<&Service>, _) =
         options.services.iter().partition(|service| service.wanted > 0);
-    for Service { workload, .. } in stopped {
+    for Service { workload, schedule, .. } in stopped {
         ui::target_line::announce(ui, Some(&workload.project))?;
-        ui.say(&format!("{workload} is stopped already"))?;
+        ui.say(&match schedule {
+            Some(_) => format!("warning: {workload} keeps its schedule; to end that, deploy it without one"),
+            None => format!("{workload} is stopped already"),
+        })?;
     }
     Batch { action: RunAction::Stop, services: running, options, detach: false }.run(ui, api).await?;
     Ok(())
