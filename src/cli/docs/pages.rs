@@ -177,7 +177,10 @@ fn compose_examples_are_valid() {
         let directory = tempfile::Builder::new().prefix("shop").tempdir().unwrap();
         let directory = directory.path();
         fs::write(directory.join("compose.yaml"), text).unwrap();
-        fs::write(directory.join("Dockerfile"), "FROM scratch").unwrap();
+        fs::create_dir(directory.join("db")).unwrap();
+        for dockerfile in ["Dockerfile", "db/Dockerfile"] {
+            fs::write(directory.join(dockerfile), "FROM scratch").unwrap();
+        }
         let request = Request { working_directory: directory.to_owned(), ..Request::default() };
         let files = &Disk::default();
         let findings = match mill_compose::read(&request, files) {
