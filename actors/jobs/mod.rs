@@ -12,6 +12,7 @@ mod log_retention;
 mod log_space;
 mod registration;
 mod registry_copies;
+mod rehearsal_space;
 mod removal_check;
 mod revocation;
 mod state_backups;
@@ -39,6 +40,7 @@ pub fn start(ctx: &ActorContext<impl Actor>, context: &JobContext) -> Result<(),
     context.spawn(ctx, "log-space", log_space::LogSpace)?;
     context.spawn(ctx, "registration", registration::Registration)?;
     context.spawn(ctx, "registry-copies", registry_copies::RegistryCopyJob::new)?;
+    context.spawn(ctx, "rehearsal-space", rehearsal_space::RehearsalSpace)?;
     context.spawn(ctx, "removal-check", removal_check::RemovalCheck::new)?;
     context.spawn(ctx, "revocation", revocation::Revocation)?;
     context.spawn(ctx, "state-backups", state_backups::StateBackups)?;

@@ -10,9 +10,9 @@ use mill_fsm::{Command, DeployKind};
 use mill_model::limits::PROBLEM_CHARS_MAX;
 use mill_model::text::cut;
 
-use crate::kit::{Job, JobResult};
+use crate::kit::{Job, JobError, JobResult};
 use crate::member::JobContext;
-use crate::rehearsal::begin_unattended;
+use crate::rehearsal::{BeginError, begin_unattended};
 
 pub(super) struct VerifiedStarts(pub(super) JobContext);
 
@@ -41,6 +41,11 @@ impl Job for VerifiedStarts {
         let deploy = RehearsedDeploy { cause: Cause::Verification, target, kind: DeployKind::Deploy, kept };
 
         let refusal = match begin_unattended(node, &cluster, &deploy).await {
+            // The verification of the backups reports a store that stays unreadable.
+            Err(error @ BeginError::Store(_)) => {
+                return Err(JobError::because("a rehearsal can't begin", &error)
+                    .retry_after(node.timings.backup_retry));
+            }
             Err(error) => Some(error_chain(&error)),
             Ok(command) => match log.propose(command).await {
                 Ok(_) => None,

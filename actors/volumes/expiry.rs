@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use mill_drivers::volumes::ReplacedCopy;
 use tokio::time::{Instant, sleep_until};
 use tracing::info;
 
@@ -21,13 +22,18 @@ impl Expiry {
     pub(super) fn new(context: JobContext) -> Self {
         Self { node: context.node, due: Instant::now() }
     }
+
+    /// The copy of a rehearsal is deleted before anyone's data.
+    async fn next_to_reclaim(&self) -> Option<ReplacedCopy> {
+        let copy = self.node.outside.drivers.volumes.next_to_reclaim().await?;
+        (!self.node.cluster().has_copy_on(self.node.identity.node)).then_some(copy)
+    }
 }
 
 impl Job for Expiry {
     type Work = ();
 
     async fn next(&mut self) {
-        let volumes = &*self.node.outside.drivers.volumes;
         // The node measures its containers every few seconds, so this needs no timer of its own.
         let mut measured = self.node.channels.used.subscribe();
         loop {
@@ -35,7 +41,7 @@ impl Job for Expiry {
                 () = sleep_until(self.due) => break,
                 Ok(()) = measured.changed() => {}
             }
-            if volumes.next_to_reclaim().await.is_some() {
+            if self.next_to_reclaim().await.is_some() {
                 return;
             }
         }
@@ -63,7 +69,7 @@ impl Job for Expiry {
             }
         }
 
-        while let Some(copy) = volumes.next_to_reclaim().await {
+        while let Some(copy) = self.next_to_reclaim().await {
             volumes.remove_replaced(&copy).await.map_err(|error| {
                 JobError::because(format_args!("deleted data of {} can't be removed", copy.volume), &error)
             })?;

@@ -99,6 +99,14 @@ impl Cluster {
         })
     }
 
+    /// Returns true if a copy may take disk space on this node.
+    pub fn has_copy_on(&self, node: NodeId) -> bool {
+        self.rehearsals.iter().any(|(project, rehearsal)| {
+            rehearsal.volumes.iter().any(|volume| volume.node == node)
+                && project.rehearsal_copy().is_some_and(|copy| self.is_preview(&copy))
+        })
+    }
+
     /// Returns the disk space that a copy's remaining restores take on a node.
     pub fn space_for_copy(&self, copy: &ProjectName, node: NodeId) -> Option<Bytes> {
         let volumes = self.rehearsal_in(copy)?.volumes.iter().filter(|volume| {

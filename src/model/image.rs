@@ -14,6 +14,9 @@ const DEFAULT_REGISTRY_ALIASES: [&str; 2] = ["index.docker.io", "registry-1.dock
 /// The tag meant by a name that names neither tag nor digest.
 pub const DEFAULT_TAG: &str = "latest";
 
+/// The tag of an image that was built for a rehearsal. It gets [`DEFAULT_TAG`] only when it is deployed.
+pub const REHEARSAL_TAG: &str = "rehearsal";
+
 /// Returns the proper name of a registry, given one of its names.
 ///
 /// References keep the name that they were written with: stored specs are compared by their text.

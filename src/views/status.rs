@@ -3,7 +3,7 @@
 use mill_api::status::{Alarm, Status};
 use mill_control::certificates::problems;
 use mill_fsm::Cluster;
-use mill_model::{NodeName, Timestamp, Timings};
+use mill_model::{NodeName, ProjectName, Timestamp, Timings};
 
 use super::warnings::{self, certificate_problem};
 use super::{View, backups, deploys, nodes, services};
@@ -20,15 +20,18 @@ pub fn status(view: &View<'_>, node: NodeName, version: &str, now: Timestamp) ->
         all.filter(|it| it.alarm != Alarm::Certificate).map(|it| it.to_string()).collect();
     let certificates = certificate_problems(view.cluster, now, view.timings).into_iter();
     warnings.extend(certificates.map(|problem| format!("{}: {problem}", Alarm::Certificate.as_str())));
+    // A rehearsal's copy is expected to fail at times, and its command reports that.
+    let is_listed = |project: &ProjectName| view.cluster.rehearsal_in(project).is_none();
+    let (all_services, verdicts) = (services::services(view), crate::availability::verdicts(view));
     Status {
         node,
         version: version.to_owned(),
         leader,
         nodes: nodes::nodes(view),
-        services: services::services(view),
+        services: all_services.into_iter().filter(|it| is_listed(&it.workload.project)).collect(),
         deploys: open.map(|deploy| deploys::deploy(view.cluster, deploy)).collect(),
         warnings,
-        availability: crate::availability::verdicts(view),
+        availability: verdicts.into_iter().filter(|it| is_listed(&it.project)).collect(),
         notes: backups::notes(view.cluster, now),
         incidents: crate::timeline::incidents(view, None),
     }

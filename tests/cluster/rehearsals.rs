@@ -4,9 +4,12 @@ use std::fs;
 
 use mill_api::tokens::CreateToken;
 use mill_cli::Exit;
+use mill_drivers::clock::Clock as _;
 use mill_drivers::containers::{Launch, Script};
 use mill_drivers::probes::Answer;
-use mill_model::{Phase, ProjectName, RoleName, Workload};
+use mill_model::limits::BUDGETED_MEMORY;
+use mill_model::{Bytes, Phase, ProjectName, RoleName, Workload};
+use serde_json::json;
 use tempfile::TempDir;
 
 use super::backups::set_store;
@@ -112,8 +115,10 @@ fn copy_has_the_backups_and_the_new_secrets_and_production_has_neither() {
             project
                 .root
                 .write("open.kdl", r#"project "notes-mill-rehearsal"; service "web" { image "web:1"; }"#);
-            let refused = project.root.expect("deploy -f open.kdl --yes", Exit::Refused).await;
-            assert!(refused.contains("sealed copy"), "{refused}");
+            for line in ["deploy -f open.kdl --yes", "run -p notes-mill-rehearsal registry.test/migrate:v1"] {
+                let refused = project.root.run(line).await.text;
+                assert!(refused.contains("sealed copy"), "{refused}");
+            }
         };
         let (report, ()) = tokio::join!(project.root.expect("up --rehearse", Exit::Ok), inspect);
         assert!(report.contains("the rehearsal of notes has passed"), "{report}");
@@ -148,6 +153,10 @@ fn copy_that_would_leave_the_data_behind_or_reach_its_node_is_refused() {
             (FILE.replace("'data:", "'new:").replace("{data:", "{new:"), "without its present data"),
             (FILE.replace("restart: always", "privileged: true"), "`db` is privileged"),
             (FILE.replace("restart: always", "cap_add: [SYS_ADMIN]"), "SYS_ADMIN"),
+            (
+                FILE.replace("restart: always", "deploy: {placement: {constraints: [node.labels.gpu==yes]}}"),
+                "can't be",
+            ),
         ] {
             project.root.write("compose.yaml", &file);
             let error = project.root.expect("up --rehearse", Exit::Refused).await;
@@ -180,7 +189,10 @@ fn copy_of_an_abandoned_rehearsal_is_hidden_from_other_tokens_and_deleted() {
 fn verification_starts_the_project_from_its_backups_and_reports_a_failure() {
     run_test(async || {
         let project = Project::backed_up().await;
+        project.root.expect("compose stop", Exit::Ok).await;
         project.root.expect("backup schedule --rehearse notes", Exit::Ok).await;
+        project.copy().await;
+        project.root.expect("compose start db", Exit::Ok).await;
         until("the status has the start", async || {
             let status = project.root.expect("status", Exit::Ok).await;
             if status.contains("notes last started from its backups") { Ok(()) } else { Err(status) }
@@ -188,8 +200,9 @@ fn verification_starts_the_project_from_its_backups_and_reports_a_failure() {
         .await;
         project.has_no_copy().await;
         let started = project.node.fakes.containers.started();
-        let migrations = started.iter().filter(|it| it.image.to_string().contains("migrate"));
-        assert_eq!(migrations.count(), 1, "the data has had its migration");
+        let migrations =
+            started.iter().filter(|it| it.options.sealed && it.image.to_string().contains("migrate"));
+        assert_eq!(migrations.count(), 0, "the data has had its migration");
 
         project.node.fakes.containers.script("db", Script { ends: Some((ms(100), 1)), ..Script::default() });
         project.root.expect("backup schedule --rehearse none", Exit::Ok).await;
@@ -215,21 +228,28 @@ fn writable_directory_with_code_that_its_backup_lacks_is_refused() {
 }
 
 #[test]
-fn task_runs_again_if_its_volume_starts_empty() {
-    run_test(async || {
-        let project = Project::backed_up().await;
-        let file = FILE
-            .replace("migrate:v1}", "migrate:v1, volumes: ['static:/static']}")
-            .replace("'data:/data',", "'data:/data', 'static:/static',")
-            .replace("{data: {}}", "{data: {}, static: {x-mill: {backup: {schedule: never}}}}");
-        project.root.write("compose.yaml", &file);
-        for line in ["up --yes", "backup now", "backup schedule --rehearse notes"] {
-            project.root.expect(line, Exit::Ok).await;
-        }
-        project.copy().await;
-        let started = project.node.fakes.containers.started();
-        assert!(started.iter().any(|it| it.options.sealed && it.image.to_string().contains("migrate")));
-    });
+fn task_runs_again_if_its_work_is_in_no_backup() {
+    let empty_volume = FILE
+        .replace("migrate:v1}", "migrate:v1, volumes: ['static:/static']}")
+        .replace("'data:/data',", "'data:/data', 'static:/static',")
+        .replace("{data: {}}", "{data: {}, static: {x-mill: {backup: {schedule: never}}}}");
+    let broker = FILE.replace(
+        "migrate:v1}",
+        "migrate:v1, depends_on: [broker]}
+  broker: {image: registry.test/broker:v1, restart: always}",
+    );
+    for file in [empty_volume, broker] {
+        run_test(async || {
+            let project = Project::backed_up().await;
+            project.root.write("compose.yaml", &file);
+            for line in ["up --yes", "backup now", "backup schedule --rehearse notes"] {
+                project.root.expect(line, Exit::Ok).await;
+            }
+            project.copy().await;
+            let started = project.node.fakes.containers.started();
+            assert!(started.iter().any(|it| it.options.sealed && it.image.to_string().contains("migrate")));
+        });
+    }
 }
 
 #[test]
@@ -259,5 +279,90 @@ fn service_that_no_longer_listens_fails_and_a_purge_takes_the_copy_along() {
         })
         .await;
         assert!(!project.node.cluster().has_copy(&name));
+    });
+}
+
+#[test]
+fn copy_takes_nothing_of_a_tokens_budget_and_is_stopped_before_the_disk_is_full() {
+    run_test(async || {
+        let project = Project::backed_up().await;
+        let request =
+            json!({"role": "deployer", "projects": ["notes"], "grant": {"memory": 3 * BUDGETED_MEMORY.0}});
+        let ci = Client::remote(&project.node, &serde_json::from_value(request).unwrap()).await;
+        let meanwhile = async {
+            project.copy().await;
+            ci.expect("run -p notes registry.test/migrate:v1", Exit::Ok).await;
+            project.node.fakes.volumes.set_room(Bytes(0));
+        };
+        let (error, ()) = tokio::join!(project.root.expect("up --rehearse", Exit::Failed), meanwhile);
+        assert!(error.contains("is nearly full, so the copy was stopped"), "{error}");
+        project.has_no_copy().await;
+        assert_eq!(project.node.fakes.containers.running().len(), 1, "production's database runs");
+    });
+}
+
+#[test]
+fn verification_fails_if_another_project_has_the_name_of_the_copy() {
+    run_test(async || {
+        let project = Project::backed_up().await;
+        project
+            .root
+            .write("other.kdl", r#"project "notes-mill-rehearsal"; service "web" { image "web:1"; }"#);
+        project.root.expect("deploy -f other.kdl", Exit::Ok).await;
+        project.root.expect("backup schedule --rehearse notes", Exit::Ok).await;
+        let found = problem(&project.node.api(), "backup_start").await;
+        assert!(found.contains("notes-mill-rehearsal"), "{found}");
+    });
+}
+
+#[test]
+fn slow_migration_on_which_nothing_depends_is_awaited() {
+    run_test(async || {
+        let project = Project::backed_up().await;
+        project
+            .node
+            .fakes
+            .containers
+            .script("slow", Script { ends: Some((secs(90), 1)), ..Script::default() });
+        let file = |image| {
+            FILE.replace("\nnetworks:", &format!("\n  fill: {{image: registry.test/{image}:v1}}\nnetworks:"))
+        };
+        for is_deployed in [false, true] {
+            if is_deployed {
+                project.root.write("compose.yaml", &file("migrate"));
+                project.root.expect("up", Exit::Ok).await;
+            }
+            project.root.write("compose.yaml", &file("slow"));
+            let error = project.root.expect("up --rehearse", Exit::Failed).await;
+            assert!(error.contains("fill"), "{error}");
+            project.has_no_copy().await;
+        }
+    });
+}
+
+#[test]
+fn backup_of_data_that_a_restore_has_discarded_is_refused() {
+    run_test(async || {
+        let project = Project::backed_up().await;
+        pass(secs(10)).await;
+        let restore = format!("volume restore --all --at {} --yes", project.node.fakes.clock.now());
+        pass(secs(10)).await;
+        for line in ["backup now", "volume restore --all --yes", "up --rehearse", &restore] {
+            project.root.expect(line, Exit::Ok).await;
+        }
+        let error = project.root.expect("up --rehearse", Exit::Refused).await;
+        assert!(error.contains("has got other data since its last backup"), "{error}");
+    });
+}
+
+#[test]
+fn new_image_gets_the_deadline_of_its_update() {
+    run_test(async || {
+        let project = Project::backed_up().await;
+        let file = FILE.replace("db:v1", "db:v2\n    x-mill: {update: {deadline: 15s}}");
+        project.root.write("compose.yaml", &file);
+        project.root.expect("up --rehearse", Exit::Failed).await;
+        let end = project.node.cluster().rehearsals.values().next().unwrap().end.clone().unwrap();
+        assert!(end.failure.as_ref().is_some_and(|reason| reason.contains("after 15")), "{end:?}");
     });
 }

@@ -18,6 +18,7 @@ use mill_api::client::StreamEvent;
 use mill_api::deploys::Deploy;
 use mill_api::plan::Warning;
 use mill_api::progress::{Progress, Step};
+use mill_local::signal::{SignalKind, signal};
 use mill_model::Timestamp;
 use tokio::time::Instant;
 
@@ -66,6 +67,14 @@ pub(crate) async fn interrupted() {
     if tokio::signal::ctrl_c().await.is_err() {
         std::future::pending::<()>().await;
     }
+}
+
+/// Waits for SIGTERM, which `timeout` and CI runners send. SIGHUP gets no handler, because that would undo `nohup`.
+pub(crate) async fn terminated() {
+    match signal(SignalKind::terminate()) {
+        Ok(mut signal) => signal.recv().await,
+        Err(_) => std::future::pending().await,
+    };
 }
 
 /// Follows a deploy to its end, or until interrupted.

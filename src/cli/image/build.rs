@@ -6,7 +6,7 @@ use mill_api::images::{Image, Images};
 use mill_api::plan::{Change, Plan, Warning};
 use mill_compose::BuildPolicy;
 use mill_local::builder::{Builder, CHOICE, RemoteBuild};
-use mill_model::image::DEFAULT_TAG;
+use mill_model::image::{DEFAULT_TAG, REHEARSAL_TAG};
 use mill_model::pushed_image::CLUSTER_REGISTRY;
 use mill_model::{ImageRef, ProjectName, Workload};
 
@@ -85,6 +85,7 @@ pub(crate) struct PendingBuilds {
     known: Option<Images>,
     to_registry: bool,
     shows_output: bool,
+    is_for_rehearsal: bool,
 }
 
 impl PendingBuilds {
@@ -109,6 +110,7 @@ impl PendingBuilds {
             known: None,
             to_registry: args.registry,
             shows_output: args.shows_output,
+            is_for_rehearsal: false,
         };
         if all.iter().all(|build| build.users.is_empty()) {
             return Ok(pending);
@@ -170,6 +172,11 @@ impl PendingBuilds {
         Ok(Self { files: PendingFiles::find(api, deployment).await?, ..Self::default() })
     }
 
+    /// Keeps the images from becoming the latest, which `mill compose up` would deploy, and from being published.
+    pub(crate) fn for_rehearsal(self) -> Self {
+        Self { is_for_rehearsal: true, to_registry: false, ..self }
+    }
+
     /// Returns the warnings about local images that aren't used.
     pub(crate) fn warnings(&self) -> impl Iterator<Item = Warning> {
         self.local.warnings.clone().into_iter()
@@ -225,6 +232,7 @@ impl PendingBuilds {
             project: deployment.spec.name.clone(),
             platform: known.platform,
             shows_output: self.shows_output,
+            tag: if self.is_for_rehearsal { REHEARSAL_TAG } else { DEFAULT_TAG },
         };
         let images = match choose_site(&run, &self.builds, self.to_registry).await? {
             BuildSite::Local(builder) => {
@@ -267,6 +275,7 @@ pub(super) struct BuildRun<'a, 'ui> {
     pub(super) platform: String,
     /// True if all lines of a local builder are printed.
     shows_output: bool,
+    tag: &'static str,
 }
 
 impl BuildRun<'_, '_> {
@@ -286,7 +295,7 @@ impl BuildRun<'_, '_> {
     /// Chooses the node for an image. The upload has no source until the build has ended.
     pub(super) async fn upload(&self, planned: &PlannedBuild) -> Result<Upload<'static>, CliError> {
         let to = Destination::choose(self.api, &self.api.images().await?, self.repository(planned));
-        Ok(Upload { to, tag: DEFAULT_TAG, source: None })
+        Ok(Upload { to, tag: self.tag, source: None })
     }
 }
 

@@ -18,15 +18,13 @@ pub(crate) mod selection;
 pub(crate) mod setup;
 pub(crate) mod wait;
 
-use mill_local::signal::{SignalKind, signal};
-
 pub use self::install::set_release_url;
 pub(crate) use self::remote_mill::RemoteMill;
 pub(crate) use self::selection::SshArgs;
 pub(crate) use self::setup::SetupArgs;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::follow::interrupted;
+use crate::follow::{interrupted, terminated};
 
 /// Runs work until Ctrl-C or SIGTERM. From here on Ctrl-C no longer ends a prompt, so all questions come before.
 pub(crate) async fn interruptible<T>(work: impl Future<Output = Result<T, CliError>>) -> Result<T, CliError> {
@@ -38,14 +36,6 @@ pub(crate) async fn interruptible<T>(work: impl Future<Output = Result<T, CliErr
         result = work => return result,
     }
     Err(CliError::new(Exit::Interrupted, "interrupted").hint("run the command again to continue"))
-}
-
-/// Waits for SIGTERM, which `timeout` and CI runners send. SIGHUP gets no handler, because that would undo `nohup`.
-async fn terminated() {
-    match signal(SignalKind::terminate()) {
-        Ok(mut signal) => signal.recv().await,
-        Err(_) => std::future::pending().await,
-    };
 }
 
 pub(crate) fn join_names<T: ToString>(names: impl IntoIterator<Item = T>, separator: &str) -> String {

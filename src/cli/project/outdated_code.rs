@@ -18,8 +18,10 @@ use crate::ui::Ui;
 /// Entries that are read of one directory, in about a second. A larger one holds data.
 const ENTRIES_MAX: usize = 200_000;
 
-const CODE_EXTENSIONS: [&str; 12] =
-    ["conf", "exs", "go", "jar", "js", "php", "pl", "py", "rb", "sh", "sql", "ts"];
+const CODE_EXTENSIONS: [&str; 17] = [
+    "cjs", "conf", "dll", "ex", "exs", "go", "jar", "js", "lua", "mjs", "php", "pl", "py", "rb", "sh", "sql",
+    "ts",
+];
 
 /// Refuses changed code, and warns of other changes. It must run on the node that has the directories.
 pub(super) async fn check(ui: &mut Ui<'_>, api: &Api, spec: &ProjectSpec) -> Result<(), CliError> {
@@ -41,7 +43,9 @@ pub(super) async fn check(ui: &mut Ui<'_>, api: &Api, spec: &ProjectSpec) -> Res
         let is_code = |file: &&PathBuf| {
             let extension = file.extension().and_then(|it| it.to_str());
             let is_committed = committed.iter().any(|it| directory.join(it) == **file);
-            extension.is_some_and(|it| CODE_EXTENSIONS.contains(&it) || is_committed)
+            let mut mounts = spec.containers().flat_map(|container| &container.options.mounts);
+            mounts.any(|it| it.read_only && Path::new(&it.source) == *file)
+                || extension.is_some_and(|it| CODE_EXTENSIONS.contains(&it) || is_committed)
         };
         if let Some(code) = changed.iter().find(is_code) {
             return Err(CliError::new(
@@ -55,6 +59,19 @@ pub(super) async fn check(ui: &mut Ui<'_>, api: &Api, spec: &ProjectSpec) -> Res
             "warning: the copy gets {} from its backup, without changes such as {}",
             mount.source,
             first.display()
+        ))?;
+    }
+    Ok(())
+}
+
+/// Names the directories, for a client that can't look at them.
+pub(super) fn warn(ui: &mut Ui<'_>, spec: &ProjectSpec) -> Result<(), CliError> {
+    let mut named = BTreeSet::new();
+    let mounts = spec.containers().flat_map(ContainerSpec::writable_mounts);
+    for mount in mounts.filter(|it| it.volume.is_some() && named.insert(&it.source)) {
+        ui.say(&format!(
+            "warning: the copy gets {} from its backup; if it holds code, mount it with `:ro` to rehearse its changes",
+            mount.source
         ))?;
     }
     Ok(())

@@ -14,7 +14,7 @@ use super::policy::Audience;
 use crate::config_file::Deployment;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::follow::{self, interrupted};
+use crate::follow::{self, interrupted, terminated};
 use crate::readiness::{self, Patience};
 use crate::ui::{Ui, duration};
 
@@ -38,14 +38,20 @@ pub(crate) async fn run(
     let mut plan = planner.plan(api, deployment).await?;
     plan.require_request(ui)?;
     plan.require_no_refusal()?;
+    // The copy reserves nothing, so it may fit where the project doesn't.
+    if plan.forecast.as_ref().is_some_and(mill_api::plan::Plan::is_refused) {
+        return plan.print(ui);
+    }
     let Plan { mut deployment, builds, steps, .. } = plan;
     if steps.iter().any(|step| matches!(step, Step::CopyLocalData(_))) {
         ui.say("note: a new volume starts empty in the copy, without the files that a deploy would upload")?;
     }
-    if !planner.intent.invocation.connection().is_remote() {
+    if planner.intent.invocation.connection().is_remote() {
+        super::outdated_code::warn(ui, &deployment.spec)?;
+    } else {
         super::outdated_code::check(ui, api, &deployment.spec).await?;
     }
-    builds.run(ui, api, &mut deployment).await?;
+    builds.for_rehearsal().run(ui, api, &mut deployment).await?;
     if let Some(preconditions) = &mut deployment.request.preconditions {
         // A copy that leaves the data behind would pass on empty volumes.
         preconditions.keeps_data = planner.intent.audience != Audience::Consenting;
@@ -57,6 +63,7 @@ pub(crate) async fn run(
     let result = tokio::select! {
         result = Box::pin(await_result(ui, api, &begun, &deployment.spec)) => result,
         () = interrupted() => Err(CliError::new(Exit::Interrupted, "the rehearsal is cancelled")),
+        () = terminated() => Err(CliError::new(Exit::Interrupted, "the rehearsal is cancelled")),
     };
     let ending = api.call(END, &begun.project, &EndRequest { begun_at: begun.begun_at }).await;
     if result.as_ref().is_err_and(|error| error.exit == Exit::Interrupted) {
@@ -127,7 +134,12 @@ async fn await_result(
         ui.line(&ended, |_, _| String::new())?;
     }
     let message = format!("the rehearsal of {} has failed", ended.project);
-    let mut error = explained.err().unwrap_or_else(|| CliError::new(Exit::Failed, "").because(reason));
+    let explained = explained.err().filter(|error| error.exit == Exit::Failed);
+    let mut error = explained.unwrap_or_else(|| CliError::new(Exit::Failed, ""));
+    // A service's or a step's failure is explained already.
+    if error.message.is_empty() || !reason.starts_with('`') {
+        error = error.because(reason);
+    }
     error.exit = Exit::Failed;
     error.message = message;
     Err(error.hint(format!("{} is unchanged, and the copy is deleted", ended.project)))

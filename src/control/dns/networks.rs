@@ -199,6 +199,8 @@ impl Names<'_> {
             hostname(&container, name, alloc.index, alloc.layer_owner()).to_lowercase(),
             format!("{project}-{name}-{}", alloc.index + 1),
         ];
+        // A rehearsal's copy has the original's variables.
+        names.extend(project.rehearsed().map(|original| format!("{original}-{name}-{}", alloc.index + 1)));
 
         // Docker keeps the underscores of both names.
         let spelling = self.cluster.origins.get(project).map_or(project.as_str(), |origin| &origin.name);

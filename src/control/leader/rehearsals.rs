@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use mill_fsm::rehearsal::{REHEARSAL_MAX, Rehearsal, RehearsalStep};
 use mill_fsm::transfer::{Transfer, TransferKind, TransferState};
-use mill_fsm::{Alloc, Command, DataCommand, Deploy, Outcome};
+use mill_fsm::{Alloc, Cluster, Command, DataCommand, Deploy, Outcome};
+use mill_model::limits::FAILURES_BEFORE_ROLLBACK;
 use mill_model::spec::defaults::UPDATE_DEADLINE;
-use mill_model::{Phase, ProjectName, VolumeId, Workload};
+use mill_model::{Ended, Phase, ProjectName, ServiceSpec, Timestamp, VolumeId, Workload, WorkloadName};
 
 use super::transfers::new_transfer;
 use super::{Decision, LeaderInput, desired_target};
@@ -16,7 +17,7 @@ use crate::health::{counts_as_healthy, has_succeeded};
 /// Time for which a replica must stay healthy. Without a health check, a program that fails on its first query is healthy at first.
 const STABLE_FOR: Duration = Duration::from_secs(10);
 
-/// Failures after which a replica counts as broken. They take over half a minute, in which its database has started.
+/// Failures after which a replica counts as broken, although other services may still be starting. They take over half a minute, in which its database has started.
 const FAILURES_MAX: u32 = 4;
 
 /// Interval between two looks at the replicas' ages.
@@ -103,35 +104,101 @@ fn judge(facts: &LeaderInput<'_>, original: &ProjectName, deploy: &Deploy) -> Pr
 
     let mut progress = Progress::Passed;
     for service in &deploy.target.services {
-        let name = &service.name;
-        let workload = Workload { project: deploy.project.clone(), name: name.clone() };
-        let wanted = desired_target(cluster, facts.down, &workload).map_or(0, |target| target.replicas);
-        if wanted == 0 && service.replicas > 0 {
-            return Progress::Failed(format!("`{name}` was stopped"));
+        match judge_service(facts, original, (deploy, ended_at), service) {
+            Progress::Passed => {}
+            Progress::Waiting => progress = Progress::Waiting,
+            failed => return failed,
         }
-        let replicas: Vec<&Arc<Alloc>> = cluster.allocs_of(&workload).filter(|it| it.is_wanted()).collect();
-        if replicas.iter().filter(|it| is_ready(facts, original, it)).count()
-            >= usize::try_from(wanted).unwrap_or(usize::MAX)
-        {
-            continue;
-        }
-
-        let is_broken = |it: &&&Arc<Alloc>| {
-            it.status.is_out_of_restarts()
-                || it.status.failures >= FAILURES_MAX && it.status.phase != Phase::Healthy
-        };
-        if let Some(broken) = replicas.iter().find(is_broken) {
-            let failure = broken.status.last_end.as_ref().and_then(|end| end.failure.as_ref());
-            let cause = failure.map_or_else(|| "keeps exiting".to_owned(), ToString::to_string);
-            return Progress::Failed(format!("`{name}`: {} {cause}", broken.id));
-        }
-        if facts.now.since(ended_at) >= UPDATE_DEADLINE {
-            let minutes = UPDATE_DEADLINE.as_secs() / 60;
-            return Progress::Failed(format!("`{name}` isn't healthy after {minutes} minutes"));
-        }
-        progress = Progress::Waiting;
     }
     progress
+}
+
+fn judge_service(
+    facts: &LeaderInput<'_>,
+    original: &ProjectName,
+    (deploy, ended_at): (&Deploy, Timestamp),
+    service: &ServiceSpec,
+) -> Progress {
+    let cluster = facts.cluster;
+    let name = &service.name;
+    let workload = Workload { project: deploy.project.clone(), name: name.clone() };
+    let wanted = desired_target(cluster, facts.down, &workload).map_or(0, |target| target.replicas);
+    if wanted == 0 && service.replicas > 0 {
+        return Progress::Failed(format!("`{name}` was stopped"));
+    }
+    let replicas: Vec<&Arc<Alloc>> = cluster.allocs_of(&workload).filter(|it| it.is_wanted()).collect();
+    let is_overdue = facts.now.since(ended_at) >= UPDATE_DEADLINE;
+    let is_running = replicas.iter().any(|it| matches!(it.status.phase, Phase::Running | Phase::Healthy));
+    let started_at = others_started_at(facts, deploy, name).map(|at| at.max(ended_at));
+    if is_running && is_awaited(cluster, original, service, is_overdue) {
+        // An earlier failure may have met a database that wasn't ready.
+        let is_final = |end: &&Ended| started_at.is_some_and(|at| end.at >= at.after(STABLE_FOR));
+        let mut ends = replicas.iter().filter_map(|it| it.status.last_end.as_ref()).filter(is_final);
+        let failure = ends.find_map(|end| end.failure.as_ref());
+        return failure.map_or(Progress::Waiting, |failure| Progress::Failed(format!("`{name}`: {failure}")));
+    }
+    let ready = replicas.iter().filter(|it| is_ready(facts, original, it));
+    if ready.count() >= usize::try_from(wanted).unwrap_or(usize::MAX) {
+        return Progress::Passed;
+    }
+
+    // A new image gets the limits of its update, once the rest of the copy has started.
+    let deployed = cluster.projects.get(original).and_then(|project| project.services.get(name));
+    let is_updated =
+        deployed.is_some_and(|it| it.spec.container.image.digest != service.container.image.digest);
+    let started_at = started_at.filter(|_| is_updated);
+    let failures_max = if started_at.is_some() { FAILURES_BEFORE_ROLLBACK } else { FAILURES_MAX };
+    let is_broken = |it: &&&Arc<Alloc>| {
+        it.status.is_out_of_restarts()
+            || it.status.failures >= failures_max && it.status.phase != Phase::Healthy
+    };
+    if let Some(broken) = replicas.iter().find(is_broken) {
+        let failure = broken.status.last_end.as_ref().and_then(|end| end.failure.as_ref());
+        let cause = failure.map_or_else(|| "keeps exiting".to_owned(), ToString::to_string);
+        return Progress::Failed(format!("`{name}`: {} {cause}", broken.id));
+    }
+
+    let deadline = service.update.deadline;
+    let is_starting = replicas.iter().any(|it| !has_started(facts, it));
+    let is_late = is_starting && started_at.is_some_and(|at| facts.now.since(at) >= deadline);
+    if is_late || facts.now.since(ended_at) >= deadline.max(UPDATE_DEADLINE) {
+        let waited = if is_late { deadline } else { deadline.max(UPDATE_DEADLINE) };
+        return Progress::Failed(format!("`{name}` isn't healthy after {} s", waited.as_secs()));
+    }
+    Progress::Waiting
+}
+
+/// Returns the time at which the last replica of the copy's other services has started. `None` until all have.
+fn others_started_at(facts: &LeaderInput<'_>, deploy: &Deploy, name: &WorkloadName) -> Option<Timestamp> {
+    let mut latest = Timestamp(0);
+    for other in deploy.target.services.iter().filter(|other| other.name != *name) {
+        let workload = Workload { project: deploy.project.clone(), name: other.name.clone() };
+        for replica in facts.cluster.allocs_of(&workload).filter(|it| it.is_wanted()) {
+            latest = latest.max(has_started(facts, replica).then_some(replica.status.since)?);
+        }
+    }
+    Some(latest)
+}
+
+fn has_started(facts: &LeaderInput<'_>, alloc: &Alloc) -> bool {
+    has_succeeded(alloc) || counts_as_healthy(facts.cluster, alloc, facts.now)
+}
+
+/// Returns true if a service may be a migration on which nothing depends, and must therefore exit first. The original shows whether it
+/// does. A new one that is still running at the deadline counts as a worker.
+fn is_awaited(cluster: &Cluster, original: &ProjectName, service: &ServiceSpec, is_overdue: bool) -> bool {
+    if !service.may_end || service.health.is_some() || !service.container.ports.is_empty() {
+        return false;
+    }
+    let deployed = Workload { project: original.clone(), name: service.name.clone() };
+    let mut replicas = cluster.allocs_of(&deployed).filter(|it| it.is_wanted()).peekable();
+    match replicas.peek() {
+        Some(_) => replicas.all(|it| has_succeeded(it)),
+        None => {
+            !is_overdue
+                && cluster.projects.get(original).is_none_or(|it| !it.services.contains_key(&service.name))
+        }
+    }
 }
 
 /// The copy's deploy is a first one, which protects nothing. But the real deploy waits for a service that is healthy now.

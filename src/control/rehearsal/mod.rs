@@ -10,13 +10,20 @@ mod seal;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use mill_fsm::anonymous::VolumeOwner;
 use mill_fsm::data_origin::DataOrigin;
 use mill_fsm::rehearsal::{Cause, Rehearsal, RehearsedVolume};
+use mill_fsm::transfer::{TransferKind, TransferState};
 use mill_fsm::{Change, Cluster, DeployKind, Outcome};
+use mill_model::backup::Snapshot;
+use mill_model::names::VolumeName;
 use mill_model::retention::DAY;
 use mill_model::schedule::next_time;
 use mill_model::spec::VolumeMount;
-use mill_model::{NodeName, ProjectName, ProjectSpec, TaskSpec, Timestamp, VolumeId, WorkloadName};
+use mill_model::{
+    ContainerSpec, NodeName, ProjectName, ProjectSpec, ServiceSpec, TaskSpec, Timestamp, VolumeId, Workload,
+    WorkloadName,
+};
 use thiserror::Error;
 
 pub use self::seal::{Reach, Unsealable};
@@ -33,14 +40,20 @@ pub struct RehearsedDeploy {
 
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum Refusal {
-    #[error("the project's name leaves no room for that of its copy, or is that of a copy")]
+    #[error("the project's name is too long for that of its copy, or is that of a copy")]
     Name,
+    #[error("the project `{0}` has the name of its copy")]
+    NameTaken(ProjectName),
     #[error("its copy can't be sealed: {0}")]
     Unsealable(Unsealable),
     #[error("the volume {0} has no backup")]
     NoBackup(VolumeId),
+    #[error("the volume {0} has got other data since its last backup")]
+    OutdatedBackup(VolumeId),
     #[error("the volume {0} is on {1}, which is unavailable")]
     NodeUnavailable(VolumeId, NodeName),
+    #[error("all of its services are scaled to zero")]
+    NoReplicas,
 }
 
 /// Returns a rehearsal that can begin. Its pins have the copy's name, and the original's versions.
@@ -56,6 +69,9 @@ pub fn plan(
     let target = &deploy.target;
     let copy =
         target.name.rehearsal_copy().filter(|_| target.name.rehearsed().is_none()).ok_or(Refusal::Name)?;
+    if is_name_taken(cluster, &target.name) {
+        return Err(Refusal::NameTaken(copy));
+    }
     let volumes = volumes(cluster, history, down, target)?;
 
     let steps = cluster.preview(target, deploy.kind.clone(), &deploy.kept);
@@ -68,18 +84,23 @@ pub fn plan(
         let runs = steps.iter().any(|step| step.name == task.name && step.change == Change::Run);
         let is_awaited = target.workloads().any(|(name, ..)| target.depends_on(name).contains(&task.name));
         let is_done = was_deployed(cluster, target, task, saved_at)
-            && !task.container.persistent_volumes().any(starts_empty);
+            && !task.container.persistent_volumes().any(starts_empty)
+            && !prepares_services_without_data(target, task, &volumes);
         !runs && (task.on_deploy != Some(true) && !is_awaited || is_done)
     };
     let skipped: Vec<WorkloadName> =
         target.tasks.iter().filter(is_skipped).map(|it| it.name.clone()).collect();
 
     let mut spec = seal::copy_of(cluster, target, &copy, &skipped).map_err(Refusal::Unsealable)?;
-    for service in &mut spec.services {
+    // A verification also starts the services that are stopped, or it would prove nothing of their data.
+    for service in spec.services.iter_mut().filter(|_| deploy.cause != Cause::Verification) {
         let step = steps.iter().find(|step| step.name == service.name);
         if step.and_then(|step| step.to).is_some_and(|to| to.replicas == 0) {
             service.replicas = 0;
         }
+    }
+    if deploy.cause == Cause::Verification && spec.services.iter().all(|it| it.replicas == 0) {
+        return Err(Refusal::NoReplicas);
     }
     Ok(Rehearsal {
         cause: deploy.cause.clone(),
@@ -136,15 +157,8 @@ fn volumes(
     let mut all = vec![];
     for (id, volume) in cluster.volumes.iter().filter(|(id, it)| id.project == target.name && !it.is_deleted)
     {
-        let is_mounted = target.workloads().any(|(name, container, _)| {
-            let anonymous = &container.options.anonymous_volumes;
-            container.persistent_volumes().any(|mount| mount.name == id.name)
-                || container.options.mounts.iter().any(|mount| mount.volume.as_ref() == Some(&id.name))
-                || volume.owner.as_ref().is_some_and(|owner| {
-                    owner.service == *name && anonymous.iter().any(|it| it.path == owner.path)
-                })
-        });
-        if !is_mounted {
+        let owner = volume.owner.as_ref();
+        if !target.workloads().any(|(name, container, _)| mounts((name, container), &id.name, owner)) {
             continue;
         }
         let Some(backup) = history.latest_own(id) else {
@@ -153,6 +167,9 @@ fn volumes(
             }
             return Err(Refusal::NoBackup(id.clone()));
         };
+        if is_replaced_since(cluster, history, id, backup) {
+            return Err(Refusal::OutdatedBackup(id.clone()));
+        }
         if !cluster.nodes.contains_key(&volume.node) || down.contains(&volume.node) {
             return Err(Refusal::NodeUnavailable(id.clone(), volume.node_name.clone()));
         }
@@ -169,9 +186,54 @@ fn volumes(
     Ok(all)
 }
 
-/// Returns true if the project had this very task at that time.
+/// Returns true if a restore, a revert or an import has discarded the data of this backup.
+fn is_replaced_since(cluster: &Cluster, history: &History<'_>, id: &VolumeId, saved: &Snapshot) -> bool {
+    let last = cluster.transfers.values().rfind(|it| {
+        it.has(id)
+            && matches!(it.kind, TransferKind::Restore { .. } | TransferKind::Import)
+            && matches!(it.state, TransferState::Done { at, .. } if at > saved.at)
+    });
+    last.is_some_and(|it| match &it.kind {
+        // The transfer names one backup of its set.
+        TransferKind::Restore { backup } => {
+            !history.set(saved).into_iter().flatten().any(|it| it.id == *backup)
+        }
+        _ => true,
+    })
+}
+
+fn mounts(
+    (name, container): (&WorkloadName, &ContainerSpec),
+    volume: &VolumeName,
+    owner: Option<&VolumeOwner>,
+) -> bool {
+    let anonymous = &container.options.anonymous_volumes;
+    container.persistent_volumes().any(|mount| mount.name == *volume)
+        || container.options.mounts.iter().any(|mount| mount.volume.as_ref() == Some(volume))
+        || owner
+            .is_some_and(|owner| owner.service == *name && anonymous.iter().any(|it| it.path == owner.path))
+}
+
+/// Returns true if a task waits for services, and none of them gets a backup. Its work, such as a broker's topics, is then in no backup.
+fn prepares_services_without_data(
+    target: &ProjectSpec,
+    task: &TaskSpec,
+    volumes: &[RehearsedVolume],
+) -> bool {
+    let has_data = |service: &ServiceSpec| {
+        volumes
+            .iter()
+            .any(|it| mounts((&service.name, &service.container), &it.name, it.origin.owner.as_ref()))
+    };
+    let services = || task.depends_on.iter().filter_map(|name| target.service(name));
+    services().next().is_some() && !services().any(has_data)
+}
+
+/// Returns true if the project had this very task at that time, and hasn't run it since. Its mounted files may have changed.
 fn was_deployed(cluster: &Cluster, target: &ProjectSpec, task: &TaskSpec, at: Timestamp) -> bool {
     let history = cluster.projects.get(&target.name).into_iter().flat_map(|project| &project.history);
     let last = history.filter(|past| past.outcome == Outcome::Succeeded && past.ended_at <= at).last();
+    let workload = Workload { project: target.name.clone(), name: task.name.clone() };
     last.is_some_and(|past| past.target.tasks.contains(task))
+        && cluster.allocs_of(&workload).all(|run| run.placed_at <= at)
 }

@@ -122,10 +122,11 @@ impl Sealer<'_> {
 
     fn container(&self, container: &mut ContainerSpec) -> Result<(), Reach> {
         check_privileges(container)?;
-        for mount in std::mem::take(&mut container.options.mounts) {
-            match self.volume_for(&mount) {
+        let mounts = std::mem::take(&mut container.options.mounts);
+        for mount in &mounts {
+            match self.volume_for(mount) {
                 Some(volume) => container.volumes.push(volume),
-                None => container.options.mounts.push(self.check_mount(mount)?),
+                None => container.options.mounts.push(self.check_mount(mount.clone(), &mounts)?),
             }
         }
         for volume in container.volumes.iter_mut().filter(|volume| volume.cloud) {
@@ -164,12 +165,12 @@ impl Sealer<'_> {
     }
 
     /// Accepts read-only code and configuration.
-    fn check_mount(&self, mount: NodeMount) -> Result<NodeMount, Reach> {
+    fn check_mount(&self, mount: NodeMount, beside: &[NodeMount]) -> Result<NodeMount, Reach> {
         if !mount.read_only {
             return Err(Reach::WritableMount(mount.source));
         }
-        let own =
-            self.original.containers().flat_map(ContainerSpec::writable_mounts).map(|it| it.source.as_str());
+        let own = self.original.containers().flat_map(ContainerSpec::writable_mounts);
+        let own = own.map(|it| it.source.as_str()).filter(|path| !self.is_covered(path, &mount, beside));
         let others = self.cluster.written_paths.iter().filter(|(project, _)| *project != self.original.name);
         let mut shared = own.chain(others.map(|(_, path)| path.as_str())).chain(SOCKET_PATHS);
         let is_socket = Path::new(&mount.source).extension().is_some_and(|it| it == "sock" || it == "socket");
@@ -177,6 +178,13 @@ impl Sealer<'_> {
             return Err(Reach::SharedMount(mount.source));
         }
         Ok(mount)
+    }
+
+    /// Returns true if the copy sees a volume of its own where `outer` has this path, as with `.:/app:ro` and `./tmp:/app/tmp`.
+    fn is_covered(&self, path: &str, outer: &NodeMount, beside: &[NodeMount]) -> bool {
+        let Ok(rest) = Path::new(path).strip_prefix(&outer.source) else { return false };
+        let place = Path::new(&outer.path).join(rest);
+        beside.iter().any(|inner| Path::new(&inner.path) == place && self.volume_for(inner).is_some())
     }
 
     fn close_network(&self, container: &mut ContainerSpec) {

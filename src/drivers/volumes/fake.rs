@@ -139,6 +139,7 @@ pub struct FakeVolumes {
     diverged: Arc<Mutex<Vec<(VolumeId, FakeCopy)>>>,
     /// The volume whose data can't be removed.
     unremovable: Arc<Mutex<Option<VolumeId>>>,
+    room: Arc<Mutex<Option<Bytes>>>,
 }
 
 #[derive(Debug, Default)]
@@ -178,6 +179,11 @@ impl FakeVolumes {
     /// From now on the data of this volume can't be removed.
     pub fn refuse_removal(&self, id: Option<VolumeId>) {
         *self.unremovable.lock().unwrap_or_else(PoisonError::into_inner) = id;
+    }
+
+    /// Sets the free space beyond the node's reserve, which is unknown at first.
+    pub fn set_room(&self, room: Bytes) {
+        *self.room.lock().unwrap_or_else(PoisonError::into_inner) = Some(room);
     }
 
     fn check_removable(&self, id: &VolumeId) -> Result<(), VolumeError> {

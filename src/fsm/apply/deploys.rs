@@ -42,6 +42,7 @@ impl Cluster {
         } else if waiting.len() >= limits::DEPLOYS_WAITING_MAX {
             return Err(Rejected::TooManyDeploys);
         }
+        self.tag_rehearsed_images(&asked.target);
         let id = self.next_deploy;
         self.next_deploy = id.next();
         let project = asked.project.clone();

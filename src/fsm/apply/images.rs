@@ -2,12 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use mill_model::image::{DEFAULT_TAG, REHEARSAL_TAG};
 use mill_model::limits::{IMAGE_TAGS_MAX, PUSHED_IMAGES_MAX, VERSIONS_WITH_IMAGES};
-use mill_model::{Digest, ImageId, NodeId, Timestamp, Workload};
+use mill_model::{Digest, ImageId, NodeId, ProjectSpec, Timestamp, Workload};
 
 use crate::cluster::Cluster;
 use crate::command::{ApplyResult, CommandOutput};
 use crate::image::{NewImage, PushedImage};
+use crate::level::REHEARSALS;
 use crate::rejected::Rejected;
 
 impl Cluster {
@@ -34,6 +36,31 @@ impl Cluster {
         match self.images.len() > PUSHED_IMAGES_MAX {
             true => Err(Rejected::TooManyImages),
             false => Ok(CommandOutput::Plain),
+        }
+    }
+
+    /// Makes the images that a rehearsal has built the latest, when the project itself gets them. Later rehearsals may have taken their tag.
+    pub(super) fn tag_rehearsed_images(&mut self, target: &ProjectSpec) {
+        if self.level < REHEARSALS {
+            return;
+        }
+        for used in target.containers().map(|container| &container.image) {
+            let Some((id, image)) = self.pushed_image(used) else { continue };
+            let (id, versions) = (id.clone(), self.versions_of(&id.repository));
+            let is_later = |(_, other): &(ImageId, PushedImage)| {
+                other.pushed_at > image.pushed_at && other.tags.iter().any(|tag| tag == DEFAULT_TAG)
+            };
+            if id.repository.project != target.name
+                || image.tags.iter().any(|tag| tag != REHEARSAL_TAG)
+                || versions.iter().any(is_later)
+            {
+                continue;
+            }
+            for (other, mut image) in versions {
+                image.tags.retain(|tag| tag != DEFAULT_TAG && other != id);
+                image.tags.extend((other == id).then(|| DEFAULT_TAG.to_owned()));
+                self.images.insert(other, image);
+            }
         }
     }
 
@@ -81,7 +108,7 @@ mod tests {
     use std::sync::Arc;
 
     use mill_model::spec::ConfigFile;
-    use mill_model::{ImageRef, ProjectSpec, ServiceSpec};
+    use mill_model::{ImageRef, ServiceSpec};
 
     use super::*;
     use crate::image::pushed;
@@ -96,7 +123,7 @@ mod tests {
 
     fn begin_deploy(cluster: &mut Cluster, service: ServiceSpec) {
         let target =
-            Arc::new(ProjectSpec { name: "blog".parse().unwrap(), services: vec![service], tasks: vec![] });
+            Arc::new(ProjectSpec { name: "shop".parse().unwrap(), services: vec![service], tasks: vec![] });
         let kind = DeployKind::Deploy;
         let begin = Command::BeginDeploy(crate::NewDeploy::new(kind, target, ""));
         apply(cluster, 5, begin).unwrap();
@@ -129,6 +156,21 @@ mod tests {
         apply(&mut cluster, 6, Command::HoldImage { id: pushed('2').id, node: NodeId(1), is_held: true })
             .unwrap();
         assert_eq!((digits(&cluster).as_str(), cluster.pushed_image(&latest)), ("13456", None));
+    }
+
+    #[test]
+    fn image_of_a_rehearsal_becomes_the_latest_only_when_it_is_deployed() {
+        let mut cluster = Cluster { level: REHEARSALS, ..cluster() };
+        let latest = ImageRef::pushed(&pushed('1').id.repository);
+        for (digit, tag) in [('1', DEFAULT_TAG), ('2', REHEARSAL_TAG), ('3', REHEARSAL_TAG)] {
+            apply(&mut cluster, 5, Command::AddImage(NewImage { tag: tag.to_owned(), ..pushed(digit) }))
+                .unwrap();
+        }
+        for (deployed, expected) in [('1', '1'), ('2', '2'), ('1', '2'), ('3', '3')] {
+            let image = latest.pinned(pushed(deployed).id.digest);
+            begin_deploy(&mut cluster, ServiceSpec::new("app".parse().unwrap(), image));
+            assert_eq!(cluster.pushed_image(&latest).unwrap().0, &pushed(expected).id);
+        }
     }
 
     #[test]

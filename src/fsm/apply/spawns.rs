@@ -46,6 +46,7 @@ impl Cluster {
             services: vec![],
             tasks: vec![spec.as_ref().clone()],
         };
+        self.check_seal(&alone)?;
         self.check_pins(&alone)?;
         if spec.container.volumes.iter().any(|volume| volume.guest) {
             self.check_volumes(&alone)?;

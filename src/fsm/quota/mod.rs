@@ -79,7 +79,7 @@ impl Cluster {
     /// The token's projects and these bytes exceed it.
     pub fn check_storage(&self, token: TokenId, extra: u64) -> Result<(), QuotaError> {
         let Some(token) = self.tokens.values().find(|it| it.id == token) else { return Ok(()) };
-        let needed = Usage::of(self, |project| token.role.deploys(project)).storage().saturating_add(extra);
+        let needed = usage_of(self, token, false).storage().saturating_add(extra);
         match token.grant.storage {
             Some(Bytes(budget)) if needed > budget => Err(QuotaError::Budget {
                 token: token.name.clone(),
@@ -112,7 +112,8 @@ impl Cluster {
 impl Quota<'_> {
     pub(crate) fn check(&self, before: &Cluster, after: &Cluster) -> Result<(), QuotaError> {
         if let Some(token) = self.token.filter(|token| token.grant.has_budget()) {
-            check_budget(token, before, after)?;
+            check_budget(token, before, after, false)?;
+            check_budget(token, before, after, true)?;
         }
         if self.is_for_preview {
             for (old, new) in before.shared_limits().into_iter().zip(after.shared_limits()) {
@@ -153,9 +154,14 @@ impl Resource {
     }
 }
 
-fn check_budget(token: &Token, before: &Cluster, after: &Cluster) -> Result<(), QuotaError> {
-    let old = Usage::of(before, |project| token.role.deploys(project));
-    let new = Usage::of(after, |project| token.role.deploys(project));
+/// Adds up a token's projects, or the copies of their rehearsals. The copies have the budget a second time, so that they never
+/// keep a project from being deployed.
+fn usage_of(cluster: &Cluster, token: &Token, of_copies: bool) -> Usage {
+    Usage::of(cluster, |it| token.role.deploys(it) && cluster.rehearsal_in(it).is_some() == of_copies)
+}
+
+fn check_budget(token: &Token, before: &Cluster, after: &Cluster, of_copies: bool) -> Result<(), QuotaError> {
+    let (old, new) = (usage_of(before, token, of_copies), usage_of(after, token, of_copies));
     let grant = &token.grant;
     for (resource, used, needed, budget) in [
         (Resource::Memory, old.memory, new.memory, grant.memory.map(|size| size.0)),

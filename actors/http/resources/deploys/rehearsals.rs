@@ -81,12 +81,16 @@ fn refused(project: &ProjectName, error: &BeginError) -> ApiError {
         BeginError::Refused(Refusal::NoBackup(id)) => {
             format!("run `mill volume backup {id}`. A volume with the schedule `never` starts empty")
         }
+        BeginError::Refused(Refusal::OutdatedBackup(id)) => format!("run `mill volume backup {id}`"),
         BeginError::Refused(Refusal::Unsealable(it)) if matches!(it.reach, Reach::WritableMount(_)) => {
             "add `:ro` to the mount, or give it a `backup`".to_owned()
         }
         BeginError::Refused(Refusal::Unsealable(_)) => {
             "the copy could affect production with that. Rehearse with a further `-f` file that removes it"
                 .to_owned()
+        }
+        BeginError::Refused(Refusal::NameTaken(other)) => {
+            format!("remove that project with `mill down -p {other} --purge`")
         }
         BeginError::Refused(Refusal::Name) => {
             "rehearse a project whose name has at most 48 characters".to_owned()

@@ -155,6 +155,8 @@ pub(super) async fn ls(ui: &mut Ui<'_>, invocation: &Invocation, args: &LsArgs) 
         let mut containers = Containers::of(&api, &project.name).await?.current;
         containers.retain(|alloc| args.all || state(alloc) != "exited");
         let origin = api.project_state(&project.name).await?.and_then(|state| state.origin);
+        // A rehearsal's copy has the Compose name of its original.
+        let origin = origin.filter(|_| project.name.rehearsed().is_none());
         let (name, directory) =
             origin.map_or((project.name.to_string(), String::new()), |it| (it.name, it.directory));
         if containers.is_empty() || args.filter.as_ref().is_some_and(|text| !name.contains(text)) {

@@ -44,7 +44,8 @@ pub(super) async fn run(
     let defined = environments.projects.iter().map(|(name, project)| row(name, project));
     let preview = |known: &Project| {
         let name = known.name.as_str().strip_prefix(&environments.prefix)?;
-        (known.preview.is_some() && !environments.projects.contains_key(name)).then(|| row(name, &known.name))
+        let is_preview = known.preview.is_some() && known.name.rehearsed().is_none();
+        (is_preview && !environments.projects.contains_key(name)).then(|| row(name, &known.name))
     };
     let rows: Vec<_> = defined.chain(deployed.iter().filter_map(preview)).collect();
     ui.list(&rows, "no environments; define them below `environments` in the top-level `x-mill`", render)

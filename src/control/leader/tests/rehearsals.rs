@@ -49,6 +49,21 @@ fn copy_gets_volumes_for_saved_directories_and_only_harmless_paths_of_the_node()
 }
 
 #[test]
+fn read_only_code_may_contain_a_saved_directory_that_the_copy_mounts_over() {
+    let copy = |path: &str| {
+        let uploads = NodeMount::new("/srv/shop/uploads", path, false);
+        let mut web = service("web", "web", 1, &[]);
+        web.container.options.mounts = vec![
+            NodeMount::new("/srv/shop", "/app", true),
+            NodeMount { volume: Some("uploads".parse().unwrap()), ..uploads },
+        ];
+        copy_of(&three_nodes(), project("shop", vec![web], vec![]))
+    };
+    assert!(copy("/app/uploads").is_ok());
+    assert!(matches!(copy("/uploads"), Err(Refusal::Unsealable(_))));
+}
+
+#[test]
 fn copy_has_no_schedule_and_no_task_that_only_a_user_starts() {
     let task = |name: &str, on_deploy| TaskSpec {
         schedule: Some("* * * * *".to_owned()),

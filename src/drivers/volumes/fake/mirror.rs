@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 use std::path::Path;
+use std::sync::PoisonError;
 
 use async_trait::async_trait;
 use mill_model::mirror::{CopyState, MirrorConnection, MirrorCopy, MirrorEpoch};
@@ -27,7 +28,7 @@ impl MirroredCopies for FakeVolumes {
     }
 
     async fn room(&self) -> Option<Bytes> {
-        None
+        *self.room.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn inspect_copy(&self, _: &MirrorCopy) -> Result<CopyState, VolumeError> {
