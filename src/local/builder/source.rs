@@ -72,6 +72,10 @@ fn hash(spec: &BuildSpec, bases: &[BuildSource]) -> Option<Hashers> {
 
     // Builders differ in which of these they read.
     let others = ["dockerignore", "containerignore"].map(|ending| file.with_added_extension(ending));
+    for path in others.iter().filter(|path| path.exists()) {
+        hashers.add_times(&fs::metadata(path).ok()?).ok()?;
+        writeln!(hashers.contents, "{:?} {:?}", path.extension(), fs::read(path).ok()?).ok()?;
+    }
     let is_sure = !others.iter().chain([&context.join(".containerignore")]).any(|path| path.exists());
     let rules = fs::read_to_string(ignore_file).ok().filter(|_| is_sure).unwrap_or_default();
     visit(context, &[], &IgnoreRules::read(&rules), &mut hashers).ok()?;
@@ -103,6 +107,22 @@ mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
     use super::*;
+
+    #[test]
+    fn dockerfiles_with_the_same_text_differ_by_their_own_ignore_files() {
+        let directory = tempfile::tempdir().unwrap();
+        let digest = |name: &str, rules: &str| {
+            fs::write(directory.path().join(name), "FROM a").unwrap();
+            fs::write(directory.path().join(format!("{name}.dockerignore")), rules).unwrap();
+            let spec =
+                BuildSpec { dockerfile: directory.path().join(name), ..spec(&directory.path().join("app")) };
+            BuildSource::read(&spec, &[]).unwrap().digest
+        };
+        fs::create_dir(directory.path().join("app")).unwrap();
+
+        assert_ne!(digest("web", "admin"), digest("admin", "web"));
+        assert_eq!(digest("web", "logs"), digest("admin", "logs"));
+    }
 
     fn spec(context: &Path) -> BuildSpec {
         BuildSpec {
