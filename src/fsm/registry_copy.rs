@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use mill_model::limits::IMAGE_COPIES;
-use mill_model::{ContainerSpec, ImageRef, NodeId};
+use mill_model::{ContainerSpec, ImageRef, NodeId, ServiceSpec};
 
 use crate::image::in_copy_order;
 use crate::{Cluster, CommandOutput};
@@ -56,12 +56,33 @@ impl Cluster {
                 held.len() >= IMAGE_COPIES && !held.iter().take(IMAGE_COPIES).any(|it| *it == node);
             return if is_surplus { CopyDuty::None } else { CopyDuty::Keep };
         }
-        // A single node has the image in its container runtime. One node at a time fetches, so that the registry is asked once.
-        let is_needed = held.len() < IMAGE_COPIES && self.nodes.len() > 1;
+        // A single node has the images that have run in its container runtime.
+        let is_needed =
+            held.len() < IMAGE_COPIES && (self.nodes.len() > 1 || !self.is_pulled_by_deploy(image));
+        // One node at a time fetches, so that the registry is asked once.
         match others.iter().position(|other| *other == node) {
             Some(turn) if is_needed => CopyDuty::Fetch { turn },
             _ => CopyDuty::None,
         }
+    }
+
+    /// Returns false for an image that only runs later, such as that of a scheduled task or of a service without replicas.
+    fn is_pulled_by_deploy(&self, image: &ImageRef) -> bool {
+        let has_image = |container: &ContainerSpec| container.images().any(|own| own.digest == image.digest);
+        let runs = |spec: &ServiceSpec| spec.replicas > 0 && has_image(&spec.container);
+        let is_deployed = self.projects.values().any(|project| {
+            let mut tasks = project.tasks.values().map(|task| &task.spec);
+            let is_awaited = |name| project.services.values().any(|it| it.spec.depends_on.contains(name));
+            project.services.values().any(|service| runs(&service.spec))
+                || tasks.any(|it| {
+                    has_image(&it.container) && (it.on_deploy == Some(true) || is_awaited(&it.name))
+                })
+        });
+        let mut open = self.deploys.values().filter(|deploy| deploy.outcome.is_none());
+        is_deployed
+            || open.any(|it| {
+                it.target.services.iter().any(runs) || it.before.values().any(|old| runs(&old.spec))
+            })
     }
 
     pub(crate) fn hold_registry_image(

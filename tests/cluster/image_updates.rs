@@ -320,3 +320,14 @@ fn image_is_deployed_only_after_it_has_passed_its_rehearsal() {
         assert_eq!(project.digests(), "c");
     });
 }
+
+#[test]
+fn single_node_holds_the_image_of_a_task_that_has_not_run() {
+    run_test(async || {
+        let job = "  web: {image: registry.test/web:v1}\n  job: {APP, x-mill: {schedule: '0 0 1 1 *'}}";
+        let project = Project::deployed(job).await;
+        pass(secs(60)).await;
+        let held: Vec<ImageRef> = project.node.cluster().registry_copies.keys().cloned().collect();
+        assert_eq!(held, [tag().pinned(digest('a')).untagged()]);
+    });
+}
