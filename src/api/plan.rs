@@ -173,7 +173,7 @@ pub enum WarningCode {
     AbstractSocket,
     /// A service doesn't see the addresses of the clients of a published port.
     ClientAddress,
-    /// A path that has data would get another volume or directory, or none.
+    /// A path that has data would get another volume or directory, or none; or a new image expects the data elsewhere.
     DataDetached,
     /// A node has files of an earlier volume, in whose place a new one is created.
     DataLeftOnNode,

@@ -63,6 +63,12 @@ impl Project {
         images.map(|image| format!("{:.1}", image.digest.as_ref().unwrap().hex())).collect()
     }
 
+    fn declare_volume(&self, digit: char, path: &str) {
+        let volumes = Some([(path.to_owned(), serde_json::json!({}))].into());
+        let config = ImageConfig { volumes, ..ImageConfig::default() };
+        self.node.fakes.images.set_config(&tag().pinned(digest(digit)), config);
+    }
+
     async fn reports(&self, kind: &str, text: &str) {
         let found = problem(&self.node.api(), kind).await;
         assert!(found.contains(text), "{found}");
@@ -228,9 +234,7 @@ fn new_leader_continues_an_update() {
 fn doubtful_update_becomes_a_notification() {
     run_test(async || {
         let project = Project::deployed("  web: {APP, DEPLOY}\n  worker: {APP}").await;
-        let volumes = Some([("/new".to_owned(), serde_json::json!({}))].into());
-        let config = ImageConfig { volumes, ..ImageConfig::default() };
-        project.node.fakes.images.set_config(&tag().pinned(digest('b')), config);
+        project.declare_volume('b', "/new");
 
         for (digit, reason) in [('b', "another `VOLUME`"), ('c', "`worker` has the same tag")] {
             project.release(digit).await;
@@ -329,5 +333,24 @@ fn single_node_holds_the_image_of_a_task_that_has_not_run() {
         pass(secs(60)).await;
         let held: Vec<ImageRef> = project.node.cluster().registry_copies.keys().cloned().collect();
         assert_eq!(held, [tag().pinned(digest('a')).untagged()]);
+    });
+}
+
+#[test]
+fn deploy_and_rehearsal_refuse_an_image_that_expects_the_data_elsewhere() {
+    run_test(async || {
+        let project = Project::deployed("  db: {APP, volumes: ['data:/pg/data']}").await;
+        project.declare_volume('a', "/pg/data");
+        project.declare_volume('b', "/pg");
+        project.node.fakes.images.set_tag(&tag(), digest('b'));
+
+        for line in ["up", "up --rehearse", "deploy"] {
+            let refusal = project.root.expect(line, Exit::Refused).await;
+            assert!(refusal.contains("the new image expects it in /pg"), "{refusal}");
+        }
+        project.root.expect("down", Exit::Ok).await;
+        project.root.expect("up", Exit::Refused).await;
+        project.root.expect("up --yes", Exit::Ok).await;
+        assert_eq!(project.digests(), "b");
     });
 }

@@ -111,7 +111,9 @@ pub(crate) const fn rule(kind: FindingKind) -> (Level, &'static str) {
         Kind::HostMounts => {
             (Level::Grant, "An admin mounts a node's path outside of the project without `--allow-mount`.")
         }
-        Kind::DataDetached => (RISK, "A path that has data would get other data, or none."),
+        Kind::DataDetached => {
+            (RISK, "A path that has data would get other data or none, or a new image expects it elsewhere.")
+        }
         Kind::NewerDataInDocker => {
             (RISK, "Docker has run an adopted project since, so its volumes may be newer.")
         }

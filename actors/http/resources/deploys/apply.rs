@@ -41,6 +41,8 @@ pub(crate) struct DeployIntent {
     pub(super) origin: Option<ProjectOrigin>,
     /// The paths of nodes that the target may replace without a loss of data.
     pub(super) replaceable_paths: BTreeSet<String>,
+    /// The warnings about data that the target's images would leave behind.
+    pub(super) moved_data: Notes,
     /// True for the deploy by which `mill adopt` starts a project without its ports.
     pub(super) is_adoption: bool,
 }
@@ -62,6 +64,7 @@ impl DeployIntent {
             secrets: NewSecrets::default(),
             origin: None,
             replaceable_paths: BTreeSet::new(),
+            moved_data: Notes::new(),
             is_adoption: false,
         }
     }
@@ -94,6 +97,7 @@ impl DeployIntent {
         let mut base_revision = self.preconditions.revision;
         if self.preconditions.keeps_data {
             refuse_risks(project, mill_views::data_risks::of(cluster, target, &self.replaceable_paths))?;
+            refuse_risks(project, self.moved_data.clone())?;
             base_revision = Some(cluster.revision(project));
         }
         let target = super::availability::check(server, caller, cluster, self)?;
@@ -230,7 +234,7 @@ fn refuse_risks(project: &ProjectName, notes: Notes) -> Result<(), ApiError> {
     }
     Err(ApiError::new(Code::DataAtRisk, format!("{project} would run without its present data"))
         .because(risks.join("; "))
-        .hint("nothing was changed. Keep the mount as it is, or run the command with `--yes`, which leaves the old data unused"))
+        .hint("nothing was changed. Keep the mount and the image as they are, or run the command with `--yes`, which leaves the old data unused"))
 }
 
 /// Returns the commit of the earlier config that a deploy uses, if it brings none of its own.

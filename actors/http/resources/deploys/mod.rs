@@ -13,6 +13,7 @@ pub(super) mod images;
 mod mirrors;
 mod mount_access;
 mod mounts;
+mod moved_data;
 pub(super) mod node_data;
 mod origin;
 pub(crate) mod partial_recovery;

@@ -10,7 +10,7 @@ use mill_fsm::{Cluster, DeployKind, DeployRecord, Outcome, Project, Rejected};
 use mill_model::{DeployId, ProjectName, ProjectSpec, WorkloadName};
 
 use super::apply::{self, DeployIntent, about_services};
-use super::{anonymous_volumes, databases, grants, node_data};
+use super::{anonymous_volumes, databases, grants, moved_data, node_data};
 use crate::lookup;
 use crate::refusal::not_proposed;
 use crate::router::{Answer, Call};
@@ -50,12 +50,15 @@ pub(super) async fn begin(
     let replaceable_paths = node_data::unchanged_files(&server, &cluster, &target).await;
     warnings.extend(mill_views::exposure::removed_protections(&cluster, &target));
     warnings.extend(about_services(mill_views::data_risks::of(&cluster, &target, &replaceable_paths)));
+    let moved_data = moved_data::of(&server, &cluster, &target).await;
+    warnings.extend(about_services(moved_data.clone()));
     warnings.extend(mill_views::data_risks::downgrades(&cluster, &target));
     warnings.extend(mill_views::projects::failed_rollback_target(&cluster, past));
     let wanted = DeployIntent {
         preconditions: preconditions.unwrap_or_default(),
         kept,
         replaceable_paths,
+        moved_data,
         ..DeployIntent::new(DeployKind::Rollback { to: past.deploy }, Arc::new(target))
     };
     Ok(Deploy { warnings, ..apply::begin(&server, caller, wanted).await? })

@@ -1,6 +1,7 @@
 //! A config file comes in: to be planned, or deployed.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem::take;
 use std::sync::Arc;
 
 use mill_api::deploys::{self, Deploy, DeployRequest, Preconditions};
@@ -21,8 +22,8 @@ use super::images::{UnresolvedImage, check_registries, pin};
 use super::mount_access::{MountPolicy, deployed_specs};
 use super::sent_secrets::{self, NewSecrets};
 use super::{
-    abstract_sockets, anonymous_volumes, grants, image_settings, mounts, node_data, origin, partial_recovery,
-    privileges, production_paths, pushed_images, run_actions, volume_sizes,
+    abstract_sockets, anonymous_volumes, grants, image_settings, mounts, moved_data, node_data, origin,
+    partial_recovery, privileges, production_paths, pushed_images, run_actions, volume_sizes,
 };
 use crate::caller::Caller;
 use crate::refusal::rejected_write;
@@ -35,11 +36,11 @@ pub(crate) fn serve(router: &mut Router) {
     router.serve(plan::PLAN, plan).serve(deploys::DEPLOY, deploy);
 }
 
-async fn plan(Call { server, caller, .. }: Call, mut request: DeployRequest) -> Answer<Plan> {
-    let PreparedDeploy { target, notes, warnings, secrets, kept, replaceable_paths } =
-        prepare(&server, &caller, &request, Purpose::Plan).await?;
-    request.keep.extend(kept);
-    let wanted = DeployIntent { replaceable_paths, ..intent(&server, &caller, request, target, secrets) };
+async fn plan(Call { server, caller, .. }: Call, request: DeployRequest) -> Answer<Plan> {
+    let mut prepared = prepare(&server, &caller, &request, Purpose::Plan).await?;
+    let notes = take(&mut prepared.notes);
+    let warnings = take(&mut prepared.warnings);
+    let wanted = intent(&server, &caller, request, prepared);
     wanted.check_with_nodes(&server, &caller).await?;
     apply::check(&server, &caller, &wanted)?;
     let cluster = server.cluster();
@@ -53,34 +54,31 @@ async fn plan(Call { server, caller, .. }: Call, mut request: DeployRequest) -> 
 pub(super) async fn dry_run(
     server: &Server,
     caller: &Caller,
-    mut request: DeployRequest,
+    request: DeployRequest,
 ) -> Answer<DeployIntent> {
-    let PreparedDeploy { target, secrets, kept, replaceable_paths, .. } =
-        prepare(server, caller, &request, Purpose::Deploy).await?;
-    request.keep.extend(kept);
-    let wanted = DeployIntent { replaceable_paths, ..intent(server, caller, request, target, secrets) };
+    let prepared = prepare(server, caller, &request, Purpose::Deploy).await?;
+    let wanted = intent(server, caller, request, prepared);
     apply::check(server, caller, &wanted)?;
     Ok(wanted)
 }
 
-async fn deploy(Call { server, caller, .. }: Call, mut request: DeployRequest) -> Answer<Deploy> {
+async fn deploy(Call { server, caller, .. }: Call, request: DeployRequest) -> Answer<Deploy> {
     if request.watch.is_some_and(|time| time > DURATION_MAX) {
         return Err(ApiError::new(Code::BadRequest, "the watch period is too long").because(format!(
             "a deploy is watched for at most {}",
             humantime::format_duration(DURATION_MAX)
         )));
     }
-    let PreparedDeploy { mut target, notes, mut warnings, secrets, kept, replaceable_paths } =
-        prepare(&server, &caller, &request, Purpose::Deploy).await?;
+    let mut prepared = prepare(&server, &caller, &request, Purpose::Deploy).await?;
     if request.unpublished {
-        for service in &mut target.services {
+        for service in &mut prepared.target.services {
             service.routes.clear();
             service.listen.clear();
         }
     }
-    warnings.extend(about_services(notes));
-    request.keep.extend(kept);
-    let wanted = DeployIntent { replaceable_paths, ..intent(&server, &caller, request, target, secrets) };
+    let mut warnings = take(&mut prepared.warnings);
+    warnings.extend(about_services(take(&mut prepared.notes)));
+    let wanted = intent(&server, &caller, request, prepared);
     let deploy = begin(&server, caller, wanted).await?;
     Ok(Deploy { warnings, ..deploy })
 }
@@ -88,10 +86,11 @@ async fn deploy(Call { server, caller, .. }: Call, mut request: DeployRequest) -
 fn intent(
     server: &Server,
     caller: &Caller,
-    request: DeployRequest,
-    target: ProjectSpec,
-    secrets: NewSecrets,
+    mut request: DeployRequest,
+    prepared: PreparedDeploy,
 ) -> DeployIntent {
+    let PreparedDeploy { target, secrets, kept, replaceable_paths, moved_data, .. } = prepared;
+    request.keep.extend(kept);
     let target = Arc::new(target);
     let mut renewed = request.renew_volumes.clone();
     renewed.retain(|name| target.service(name).is_some() && !request.keep.contains(name));
@@ -108,7 +107,8 @@ fn intent(
         kept: request.keep,
         backed_up: request.backed_up,
         secrets,
-        replaceable_paths: BTreeSet::new(),
+        replaceable_paths,
+        moved_data,
         is_adoption: request.unpublished,
     }
 }
@@ -176,6 +176,7 @@ struct PreparedDeploy {
     /// The services and tasks of the file that keep their deployed config.
     kept: BTreeSet<WorkloadName>,
     replaceable_paths: BTreeSet<String>,
+    moved_data: Notes,
 }
 
 async fn prepare(
@@ -256,7 +257,15 @@ async fn prepare(
 
 impl PreparedDeploy {
     const fn new(target: ProjectSpec, notes: Notes, warnings: Vec<Warning>, secrets: NewSecrets) -> Self {
-        Self { target, notes, warnings, secrets, kept: BTreeSet::new(), replaceable_paths: BTreeSet::new() }
+        Self {
+            target,
+            notes,
+            warnings,
+            secrets,
+            kept: BTreeSet::new(),
+            replaceable_paths: BTreeSet::new(),
+            moved_data: Notes::new(),
+        }
     }
 
     /// Adds the services that stay, and the warnings about what the deploy takes away.
@@ -278,9 +287,9 @@ impl PreparedDeploy {
         self.replaceable_paths = node_data::unchanged_files(server, &cluster, target).await;
         self.replaceable_paths.extend(request.copied_directories.iter().cloned());
         let detached = mill_views::data_risks::of(&cluster, target, &self.replaceable_paths);
-        for (name, warnings) in
-            detached.into_iter().chain(partial_recovery::left_behind(server, caller, target).await)
-        {
+        let left_behind = partial_recovery::left_behind(server, caller, target).await;
+        self.moved_data = moved_data::of(server, &cluster, target).await;
+        for (name, warnings) in detached.into_iter().chain(left_behind).chain(self.moved_data.clone()) {
             self.notes.entry(name).or_default().extend(warnings);
         }
         Ok(())
