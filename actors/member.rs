@@ -9,12 +9,14 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, select_all};
 use mill_control::prefetch::{REPAIRS_WAIT_MAX, is_failing_over};
+use mill_drivers::images::architecture;
 use mill_drivers::node_directory::{Identity, NodeDirectory};
 use mill_drivers::node_drivers::NodeDrivers;
 use mill_drivers::seal::DatagramSeal;
 use mill_fsm::Cluster;
 use mill_fsm::level::{
-    APPLICATIONS, CONTAINER_NETWORK, MESH_KEYS, MIRROR_CHANGES, MIRRORS, PRIVILEGES, ROTATED_KEYS,
+    APPLICATIONS, CONTAINER_NETWORK, MESH_KEYS, MIRROR_CHANGES, MIRRORS, PRIVILEGES, PROJECT_UPDATES,
+    ROTATED_KEYS,
 };
 use mill_model::node::{NodeFacts, NodeOffer};
 use mill_model::{
@@ -251,6 +253,7 @@ impl MemberContext {
                     used_networks: self.used_networks(cluster),
                     mirrors: settings.offer.mirrors && cluster.level >= MIRRORS,
                     large_sectors: settings.offer.large_sectors && cluster.level >= MIRROR_CHANGES,
+                    architecture: (cluster.level >= PROJECT_UPDATES).then(|| architecture().to_owned()),
                 }
             } else {
                 NodeOffer::default()

@@ -147,6 +147,28 @@ pub async fn get(images: &Address<Msg>, image: &ImageRef, timings: &Timings) -> 
     }
 }
 
+/// Returns true if two pinned images differ only for platforms that no node has.
+///
+/// # Errors
+/// A registry can't be asked. An `old` image that it has lost counts as different.
+pub async fn is_same_on_all_nodes(
+    images: &dyn mill_drivers::images::Images,
+    cluster: &Cluster,
+    new: &ImageRef,
+    old: &ImageRef,
+) -> Result<bool, PullError> {
+    if new.digest == old.digest {
+        return Ok(true);
+    }
+    let Some(architectures) = cluster.architectures() else { return Ok(false) };
+    let manifests = images.manifests(new, &architectures).await?;
+    match images.manifests(old, &architectures).await {
+        Ok(earlier) => Ok(earlier == manifests),
+        Err(error) if error.is_permanent() => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
 /// Returns the bytes of a disk that spare images leave free.
 pub(crate) fn disk_reserve(disk: &Disk) -> u64 {
     IMAGES_LEAVE_FREE_BYTES.min(disk.size.0 / 10)

@@ -4,6 +4,7 @@ mod domains;
 mod durations;
 mod epoch;
 mod failover_images;
+mod image_checks;
 mod image_copies;
 mod image_updates;
 mod key_rotation;

@@ -190,6 +190,12 @@ pub struct DeployRequest {
     /// Deploy only the services and tasks of `actions`. All others stay as they are.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub only_actions: bool,
+    /// Those of `images` whose digests a user has chosen, so that `auto-update` leaves them. Without an `origin`, that is all with a digest.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub pinned: BTreeSet<WorkloadName>,
+    /// Keep the present image where a tag points to one that `auto-update` has refused or rolled back.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub skips_refused_images: bool,
 }
 
 /// Conditions for a deploy or a rollback. Nodes before Mill 0.3 refuse them.
@@ -246,6 +252,8 @@ impl DeployRequest {
             backed_up: BTreeSet::new(),
             copied_directories: BTreeSet::new(),
             only_actions: false,
+            pinned: BTreeSet::new(),
+            skips_refused_images: false,
         }
     }
 }

@@ -191,6 +191,8 @@ pub enum WarningCode {
     ImageHealthCheck,
     /// The image's port isn't used, or it has none.
     ImagePort,
+    /// A service keeps its image, because `auto-update` has refused the newer one or rolled it back.
+    ImageSkipped,
     /// The image can't be resolved at present.
     ImageUnavailable,
     /// The image's `VOLUME` isn't kept.

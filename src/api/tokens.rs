@@ -87,6 +87,9 @@ pub struct TokenInfo {
     /// The limits that its grant doesn't set.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unlimited: Vec<String>,
+    /// Only in the answer to a revocation: the services of its projects that still deploy newer images by themselves.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub auto_updates: Vec<String>,
 }
 
 /// Last use of a token.
@@ -257,6 +260,7 @@ mod tests {
             ca_expires_at: None,
             grant: None,
             unlimited: vec![],
+            auto_updates: vec![],
             id: TokenId(2),
             name: "ci".parse().unwrap(),
             role: RoleName::Viewer,

@@ -221,8 +221,8 @@ pub enum Command {
     RecordPulls(ProjectName, BTreeMap<WorkloadName, ImageRef>),
     /// Records the check of a tag.
     RecordImageCheck(ProjectName, ImageRef, Box<ImageCheck>),
-    /// Deploys the image that the last check of a tag has found, after these backups.
-    DeployNewerImage(ProjectName, ImageRef, BTreeMap<VolumeName, String>),
+    /// Deploys the images that the last checks of these tags have found, after these backups.
+    DeployNewerImage(ProjectName, Vec<ImageRef>, BTreeMap<VolumeName, String>),
     /// Deletes the volumes, secrets, images and certificates of a project of which nothing runs, and forgets it.
     PurgeProject {
         project: ProjectName,

@@ -47,7 +47,7 @@ pub struct Rehearsal {
 pub enum Cause {
     Request,
     Verification,
-    /// Holds the newer image.
+    /// Holds the first of the newer images.
     Update(ImageRef),
 }
 

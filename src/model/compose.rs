@@ -141,6 +141,9 @@ pub struct DeployedProject {
     /// True while the cluster has nodes of a version whose deploys have no `renew_volumes`. Those don't send this field.
     #[serde(default = "always")]
     pub lacks_renewals: bool,
+    /// True while the cluster has nodes of a version whose deploys have no `pinned` and `skips_refused_images`. Those don't send this field.
+    #[serde(default = "always")]
+    pub lacks_project_updates: bool,
     /// The ports that any project publishes in the range from which Mill chooses.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub taken_ports: BTreeSet<u16>,

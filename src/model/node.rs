@@ -66,11 +66,18 @@ pub struct NodeOffer {
     /// True if it can mirror volumes, and their disk has sectors of 4 KiB. False below level 29.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub large_sectors: bool,
+    /// Its kind of CPU, as images name it: `amd64`. Absent below level 29.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub architecture: Option<String>,
 }
 
 impl NodeOffer {
     pub const fn is_empty(&self) -> bool {
-        self.mounts.is_empty() && self.devices.is_empty() && self.used_networks.is_empty() && !self.mirrors
+        self.mounts.is_empty()
+            && self.devices.is_empty()
+            && self.used_networks.is_empty()
+            && !self.mirrors
+            && self.architecture.is_none()
     }
 }
 

@@ -113,6 +113,16 @@ fn service(spec: &ServiceSpec) -> Fields {
     fields.maybe("update canary", (*canary > 0).then(|| canary.to_string()));
     fields.maybe("update monitor", monitor.map(time));
     fields.maybe("update promote-after", promote_after.map(time));
+    auto_update(&mut fields, spec);
+    fields.list("depends-on", spec.depends_on.iter().map(ToString::to_string));
+    fields.list("depends-on until started", spec.awaits_start.iter().map(ToString::to_string));
+    fields.list("depends-on not required", spec.optional_dependencies.iter().map(ToString::to_string));
+    fields.list("depends-on with restart", spec.restarts_with.iter().map(ToString::to_string));
+    places(&mut fields, &spec.place);
+    fields
+}
+
+fn auto_update(fields: &mut Fields, spec: &ServiceSpec) {
     if let Some(policy) = &spec.auto_update {
         let zone = policy.time_zone.as_deref().unwrap_or("UTC");
         let rehearsal = if policy.rehearse { ", after a rehearsal" } else { "" };
@@ -120,13 +130,9 @@ fn service(spec: &ServiceSpec) -> Fields {
             "auto-update",
             format!("{} at {} ({zone}){rehearsal}", policy.action.word(), policy.schedule),
         );
+        fields.maybe("auto-update pinned", policy.is_pinned.then_some("yes"));
+        fields.list("auto-update tasks", policy.tasks.iter().map(ToString::to_string));
     }
-    fields.list("depends-on", spec.depends_on.iter().map(ToString::to_string));
-    fields.list("depends-on until started", spec.awaits_start.iter().map(ToString::to_string));
-    fields.list("depends-on not required", spec.optional_dependencies.iter().map(ToString::to_string));
-    fields.list("depends-on with restart", spec.restarts_with.iter().map(ToString::to_string));
-    places(&mut fields, &spec.place);
-    fields
 }
 
 fn task(spec: &TaskSpec) -> Fields {

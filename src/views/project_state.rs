@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mill_fsm::Cluster;
 use mill_fsm::level::{
-    CHOICES, CONTAINER_NETWORK, HOST_OPTIONS, MONITORED_UPDATES, PROJECT_CHANGES, RENEWALS, RUN_ACTIONS,
+    CHOICES, CONTAINER_NETWORK, HOST_OPTIONS, MONITORED_UPDATES, PROJECT_CHANGES, PROJECT_UPDATES, RENEWALS,
+    RUN_ACTIONS,
 };
 use mill_model::compose::{CHOSEN_PORTS, DeployedProject, DeployedService, ServiceDefaults};
 use mill_model::image::DEFAULT_TAG;
@@ -66,6 +67,7 @@ pub fn of(cluster: &Cluster, project: &ProjectName, here: &NodeName) -> Deployed
             .collect(),
         revision: (cluster.level >= PROJECT_CHANGES).then(|| cluster.revision(project)),
         lacks_update_monitor: cluster.level < MONITORED_UPDATES,
+        lacks_project_updates: cluster.level < PROJECT_UPDATES,
         lacks_private_mode: cluster.level < CONTAINER_NETWORK,
         lacks_host_options: cluster.level < HOST_OPTIONS,
         lacks_run_actions: cluster.level < RUN_ACTIONS,

@@ -14,6 +14,7 @@ use mill_fsm::level::JOIN_USES;
 use mill_fsm::{Cluster, Command, CommandOutput, NewToken};
 use mill_model::grant::Grant;
 use mill_model::limits::{DURATION_MAX, GRANT_ENTRIES_MAX, TOKEN_PROJECTS_MAX};
+use mill_model::spec::UpdateAction;
 use mill_model::{Role, RoleName, Timestamp, TokenId, TokenName};
 
 use crate::router::{Answer, Call, Router};
@@ -68,6 +69,7 @@ pub(super) fn info(server: &Server, token: &mill_fsm::Token) -> TokenInfo {
         expires_at: token.expires_at,
         expired: token.is_expired(server.now()),
         ca_expires_at: expiry::end_of_ca(&server.cluster(), token),
+        auto_updates: vec![],
         uses_left: token.uses_left,
         unlimited: grant.as_ref().map(tokens::absent_limits).unwrap_or_default(),
         grant,
@@ -213,13 +215,26 @@ async fn revoke(Call { server, caller, .. }: Call, name: String) -> Answer<Token
     let number = name.parse().ok().map(TokenId);
     let named = cluster.tokens.values().find(|token| token.name.as_str() == name);
     let token = named.or_else(|| by_id(&cluster, number?)).ok_or_else(|| no_such_token(&cluster, &name))?;
-    let revoked = info(&server, token);
+    let revoked = TokenInfo { auto_updates: auto_updates(&cluster, token), ..info(&server, token) };
     // Root on a node can create another admin token. A remote caller couldn't.
     let even_last_admin = caller.is_local();
     let command = Command::RevokeToken { token: token.id, even_last_admin };
     let caller = caller.answering(&revoked);
     server.write(&caller, command, |cluster, _| by_id(cluster, revoked.id).is_none()).await?;
     Ok(revoked)
+}
+
+/// Any deploy may have set these, or pointed them to a tag that the token's holder still controls.
+fn auto_updates(cluster: &Cluster, token: &mill_fsm::Token) -> Vec<String> {
+    let mut found = vec![];
+    for project in cluster.projects.values().filter(|project| token.role.deploys(&project.name)) {
+        for spec in project.services.values().map(|service| &service.spec) {
+            if spec.auto_update.as_ref().is_some_and(|policy| policy.action == UpdateAction::Deploy) {
+                found.push(format!("{}/{} ({})", project.name, spec.name, spec.container.image.unpinned()));
+            }
+        }
+    }
+    found
 }
 
 fn no_such_token(cluster: &Cluster, name: &str) -> ApiError {

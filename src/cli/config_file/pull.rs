@@ -1,10 +1,12 @@
 //! Decides which services keep the image that their tag meant when it was last pulled or deployed.
 
+use mill_api::Api;
 use mill_local::image::digest_of;
 use mill_model::pushed_image::CLUSTER_REGISTRY;
 use mill_model::{ImageRef, WorkloadName};
 
 use super::Deployment;
+use crate::error::CliError;
 
 /// The values of `--pull`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -61,6 +63,18 @@ impl Deployment {
                 .then(|| (name.clone(), known.clone()))
         });
         adopted.collect()
+    }
+
+    /// Tells a cluster that has `auto-update` which images the user has asked for by name, and which only by their tags.
+    pub(crate) async fn respect_auto_updates(&mut self, api: &Api) -> Result<(), CliError> {
+        if self.spec.services.iter().all(|service| service.auto_update.is_none())
+            || api.project_state(&self.spec.name).await?.is_none_or(|state| state.lacks_project_updates)
+        {
+            return Ok(());
+        }
+        self.request.pinned.extend(self.overridden.iter().cloned());
+        self.request.skips_refused_images = self.pull.option != Some(PullPolicy::Always);
+        Ok(())
     }
 
     /// Pins the images that are kept, and has the cluster resolve the others. It must come before the builds.

@@ -138,6 +138,7 @@ impl Facts {
         {
             containers::keep_secrets(api, deployment, deployed).await?;
         }
+        deployment.respect_auto_updates(api).await?;
         links::record(deployment);
         self.undone_commit = commits::add_to_request(api, deployment).await?;
 

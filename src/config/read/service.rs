@@ -140,6 +140,8 @@ fn auto_update(field: &Field<'_>, owner: &str, out: &mut DiagnosticSink) -> Read
         schedule: times.map_or_else(|| defaults::AUTO_UPDATE_SCHEDULE.to_owned(), |times| times.value),
         time_zone: zone.map(|zone| zone.value),
         rehearse: inner.one("rehearse").and_then(|it| values::flag(it, out).ok()).is_some_and(|it| it.value),
+        is_pinned: false,
+        tasks: vec![],
     };
     Ok(Spanned::new(policy, field.span))
 }

@@ -26,6 +26,8 @@ struct State {
     tags: BTreeMap<String, Digest>,
     /// Settings of images, by digest or repository.
     configs: BTreeMap<String, ImageConfig>,
+    /// The manifests of indexes, by their architectures.
+    indexes: BTreeMap<Digest, Vec<(String, Digest)>>,
     missing: BTreeSet<String>,
     logins: Logins,
     cluster: Option<Arc<dyn ClusterImages>>,
@@ -49,6 +51,11 @@ impl FakeImages {
     pub fn set_config(&self, image: &ImageRef, config: ImageConfig) {
         let key = image.digest.as_ref().map_or(image.repository.as_str(), Digest::as_str);
         self.state().configs.insert(key.to_owned(), config);
+    }
+
+    /// Makes an image an index of these manifests, each with its architecture.
+    pub fn set_index(&self, index: Digest, manifests: Vec<(String, Digest)>) {
+        self.state().indexes.insert(index, manifests);
     }
 
     /// The registry doesn't have this image (whatever its tag or digest).
@@ -169,6 +176,22 @@ impl Images for FakeImages {
         let configs = &self.state().configs;
         let own = image.digest.as_ref().and_then(|digest| configs.get(digest.as_str()));
         Ok(own.or(configs.get(&image.repository)).cloned().unwrap_or_default())
+    }
+
+    async fn manifests(
+        &self,
+        image: &ImageRef,
+        architectures: &[String],
+    ) -> Result<BTreeSet<Digest>, PullError> {
+        self.ask(image).await?;
+        let digest =
+            image.digest.clone().ok_or_else(|| PullError::NotPinned { image: image.clone().into() })?;
+        let Some(index) = self.state().indexes.get(&digest).cloned() else { return Ok([digest].into()) };
+        Ok(index
+            .into_iter()
+            .filter(|(own, _)| architectures.contains(own))
+            .map(|(_, digest)| digest)
+            .collect())
     }
 
     async fn pull(

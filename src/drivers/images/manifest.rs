@@ -1,5 +1,6 @@
 //! Indexes and manifests, as OCI and as Docker (schema 2) write them.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use mill_model::{Digest, ImageRef, limits};
@@ -56,6 +57,15 @@ impl Descriptor {
     }
 }
 
+/// Returns this machine's kind of CPU, as images name it.
+pub fn architecture() -> &'static str {
+    match std::env::consts::ARCH {
+        "x86_64" => "amd64",
+        "aarch64" => "arm64",
+        other => other,
+    }
+}
+
 /// A kind of machine.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub(super) struct Platform {
@@ -66,10 +76,11 @@ pub(super) struct Platform {
 
 impl Platform {
     pub(super) fn here() -> Self {
-        let (architecture, variant) = match std::env::consts::ARCH {
-            "x86_64" => ("amd64", Some(format!("v{}", amd64_level()))),
-            "aarch64" => ("arm64", Some("v8".to_owned())),
-            other => (other, None),
+        let architecture = architecture();
+        let variant = match architecture {
+            "amd64" => Some(format!("v{}", amd64_level())),
+            "arm64" => Some("v8".to_owned()),
+            _ => None,
         };
         Self { os: "linux".to_owned(), architecture: architecture.to_owned(), variant }
     }
@@ -217,6 +228,15 @@ pub(super) fn choose(
     })
 }
 
+/// Lists the manifests of an index that a Linux machine with one of these kinds of CPU may choose.
+pub(super) fn for_architectures(index: &[Descriptor], architectures: &[String]) -> BTreeSet<Digest> {
+    let fits = |platform: &Platform| platform.os == "linux" && architectures.contains(&platform.architecture);
+    let mut digests = BTreeSet::new();
+    digests
+        .extend(index.iter().filter(|it| it.platform.as_ref().is_none_or(fits)).map(|it| it.digest.clone()));
+    digests
+}
+
 /// Converts a JSON error. Only the position is kept, because the rest of serde's message names Rust types.
 pub(super) fn not_json(error: &serde_json::Error) -> InvalidImage {
     InvalidImage::Json { line: error.line(), column: error.column() }
@@ -264,6 +284,8 @@ mod tests {
             let machine = Platform { os: "linux".into(), architecture: arch.into(), variant };
             assert_eq!(choose(&image(), &index, &machine).unwrap().digest.to_string(), digest(wanted));
         }
+        let of_arm = for_architectures(&index, &["arm64".to_owned()]);
+        assert_eq!(of_arm, [digest(5).parse().unwrap()].into());
         let machine = Platform { os: "linux".into(), architecture: "riscv64".into(), variant: None };
         let error = choose(&image(), &index, &machine).unwrap_err();
         assert!(error.is_permanent());

@@ -22,6 +22,7 @@ pub use error::{HelperError, InvalidImage, PullError, RedirectProblem};
 pub use fake::FakeImages;
 pub use layers::{LayerMatches, Patch};
 pub use logins::{CredentialHelper, CredentialHelperError, Login, Logins};
+pub use manifest::architecture;
 pub use moved_data::{ImageChange, MovedData};
 pub(crate) use registry::trust::machine_tls;
 pub use registry::{Mirror, RegistrySettings, is_of_node};
@@ -58,6 +59,13 @@ pub trait Images: Send + Sync + 'static {
     /// Returns the settings of a pinned image, without getting its layers. An image that is on this node is asked of no
     /// registry.
     async fn config(&self, image: &ImageRef) -> Result<ImageConfig, PullError>;
+
+    /// Returns the manifests that a pinned image has for these kinds of CPU. Two images with the same ones differ only on other machines.
+    async fn manifests(
+        &self,
+        image: &ImageRef,
+        architectures: &[String],
+    ) -> Result<BTreeSet<Digest>, PullError>;
 
     /// Pulls a pinned image and makes it ready to start. Returns at once if the image is present. Several calls for
     /// one digest share one pull. A pull stops when no caller waits for it any more, and the next one continues from

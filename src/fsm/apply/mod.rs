@@ -166,8 +166,8 @@ impl Cluster {
             Command::SetAdoptions(changes) => Ok(self.set_adoptions(changes)),
             Command::RecordPulls(project, images) => Ok(self.record_pulls(project, images)),
             Command::RecordImageCheck(project, tag, check) => self.record_image_check(&project, tag, *check),
-            Command::DeployNewerImage(project, tag, backups) => {
-                self.deploy_newer_image(&project, &tag, backups)
+            Command::DeployNewerImage(project, tags, backups) => {
+                self.deploy_newer_images(&project, &tags, backups)
             }
             Command::PurgeProject { project, by, keeps_secrets } => {
                 let mut data = self.project_data(&project);

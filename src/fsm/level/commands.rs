@@ -12,22 +12,24 @@ use super::{
     DOMAIN_OWNERSHIP, DOMAINS, GRANTS, HOST_OWNERS, JOIN_USES, KEPT_SECRETS, LINK_TARGETS, LOCAL_MOVES,
     LOG_RETENTION, LOST_TASKS, MAINTENANCE, MESH_KEYS, MIRROR_CHANGES, MIRRORS, MONITORING, NODE_TIMEOUT,
     OLDEST, ORIGINS, OWNERSHIP, PRESENCE, PREVIEWS, PRIVILEGES, PROJECT_CHANGES, PROJECT_PATTERNS,
-    PROJECT_ROLLBACKS, PROXIES, PULLS, PUSHED_IMAGES, REBALANCE, REGISTRY_COPIES, REHEARSALS, REMOTE_VOLUMES,
-    REMOVALS, RENEWALS, REPLACEMENTS, RESTORED_MACHINES, REVOCATIONS, ROTATED_KEYS, ROUTES, RUN_ACTIONS,
-    RUN_STATES, SEALED_CA_KEY, SECRET_UPDATES, SHARED_VOLUMES, SHIPPING, STANDBYS, STATELESS_DRAINS,
-    TIMELINE, TRANSFERS, TRIALS, VOLUMES, highest,
+    PROJECT_ROLLBACKS, PROJECT_UPDATES, PROXIES, PULLS, PUSHED_IMAGES, REBALANCE, REGISTRY_COPIES,
+    REHEARSALS, REMOTE_VOLUMES, REMOVALS, RENEWALS, REPLACEMENTS, RESTORED_MACHINES, REVOCATIONS,
+    ROTATED_KEYS, ROUTES, RUN_ACTIONS, RUN_STATES, SEALED_CA_KEY, SECRET_UPDATES, SHARED_VOLUMES, SHIPPING,
+    STANDBYS, STATELESS_DRAINS, TIMELINE, TRANSFERS, TRIALS, VOLUMES, highest,
 };
 use crate::alloc::StopReason;
 use crate::backup::StoreSchedule;
 use crate::command::Command;
 use crate::deploy::{DeployKind, StepReason};
 use crate::domain::DomainChange;
+use crate::image_update::ImageCheck;
 use crate::mirror::MirrorCommand;
 use crate::presence::Presence;
 use crate::{DataCommand, NewDeploy};
 
 impl Command {
     /// The lowest level that understands it. A leader doesn't propose what is above its cluster's.
+    #[expect(clippy::too_many_lines, reason = "a table of all commands")]
     pub fn level(&self) -> u32 {
         match self {
             Self::AdvanceStep { reason: Some(StepReason::RollbackFailed { .. }), .. } => PROJECT_ROLLBACKS,
@@ -45,7 +47,9 @@ impl Command {
             Self::StartAllocs(_) => REPLACEMENTS,
             Self::SetMaintenance(..) => MAINTENANCE,
             Self::RecordPulls(..) => PULLS,
-            Self::RecordImageCheck(..) | Self::DeployNewerImage(..) => AUTO_UPDATES,
+            Self::RecordImageCheck(_, _, check) => check_level(check),
+            Self::DeployNewerImage(_, tags, _) if tags.len() > 1 => PROJECT_UPDATES,
+            Self::DeployNewerImage(..) => AUTO_UPDATES,
             Self::ChangeDomain(_, DomainChange::Claim(..) | DomainChange::Updating(_)) => DOMAIN_OWNERSHIP,
             Self::ChangeDomain(..) => DOMAINS,
             Self::HoldRegistryImage { .. } => REGISTRY_COPIES,
@@ -102,8 +106,14 @@ impl Command {
     }
 }
 
+fn check_level(check: &ImageCheck) -> u32 {
+    let has_more = check.newer.iter().any(|it| !it.task_images.is_empty() || !it.same_as.is_empty());
+    if has_more { PROJECT_UPDATES } else { AUTO_UPDATES }
+}
+
 fn facts_level(facts: &NodeFacts) -> u32 {
     highest([
+        (PROJECT_UPDATES, facts.offer.architecture.is_some()),
         (MIRROR_CHANGES, facts.offer.large_sectors),
         (MIRRORS, facts.offer.mirrors),
         (CONTAINER_NETWORK, !facts.offer.used_networks.is_empty()),

@@ -9,9 +9,9 @@ use mill_model::{ContainerSpec, ProjectSpec, ServiceSpec, TaskSpec};
 use super::{
     ACCESS_RULES, APPLICATIONS, AUTO_UPDATES, AVAILABILITY, BACKUP_HISTORY, BACKUP_SETS, BUILDERS,
     CONTAINER_NETWORK, DISK_LIMITS, DOCKER_LIFECYCLE, DOCKER_OPTIONS, FORWARD_AUTH, GRANTS, HEALTH_ANSWERS,
-    HOST_OPTIONS, LEASES, MONITORED_UPDATES, MOUNT_ACCESS, NEW_PRIVILEGES, PREVIEW_PRIORITY, PROXIES,
-    REHEARSALS, REMOTE_VOLUMES, REPLICA_DATA, ROUTES, RUN_ACTIONS, SERVICE_ADDRESSES, SHARED_VOLUMES,
-    SHM_SIZES, STANDBYS, TASK_INPUT, TRANSFERS, TRIALS, VOLUMES, highest,
+    HOST_OPTIONS, LEASES, MONITORED_UPDATES, MOUNT_ACCESS, NEW_PRIVILEGES, PREVIEW_PRIORITY, PROJECT_UPDATES,
+    PROXIES, REHEARSALS, REMOTE_VOLUMES, REPLICA_DATA, ROUTES, RUN_ACTIONS, SERVICE_ADDRESSES,
+    SHARED_VOLUMES, SHM_SIZES, STANDBYS, TASK_INPUT, TRANSFERS, TRIALS, VOLUMES, highest,
 };
 use crate::wire::options::further;
 
@@ -47,6 +47,10 @@ pub(super) fn project_level(project: &ProjectSpec) -> u32 {
         (LEASES, any_container(|spec| spec.options.lease)),
         (AUTO_UPDATES, any_service(|spec| spec.auto_update.is_some())),
         (REHEARSALS, any_service(|spec| spec.auto_update.as_ref().is_some_and(|it| it.rehearse))),
+        (
+            PROJECT_UPDATES,
+            any_service(|spec| spec.auto_update.iter().any(|it| it.is_pinned || !it.tasks.is_empty())),
+        ),
         (STANDBYS, any_service(|spec| !spec.standbys.is_empty())),
         (TRIALS, any_service(|spec| spec.update.canary > 0)),
         (REMOTE_VOLUMES, any_container(has_remote_volume)),

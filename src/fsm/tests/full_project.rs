@@ -268,6 +268,8 @@ fn auto_update() -> mill_model::spec::AutoUpdate {
         action: mill_model::spec::UpdateAction::Deploy,
         schedule: "0 5 * * sun".to_owned(),
         rehearse: true,
+        is_pinned: true,
+        tasks: vec!["migrate".parse().unwrap()],
         time_zone: Some("Asia/Tokyo".to_owned()),
     }
 }

@@ -335,18 +335,23 @@ fn pushes_images(author: &mut Author) {
     assert_eq!(author.cluster.images.len(), 4);
 }
 
-/// A short and busy life of a cluster at this binary's level.
-fn written() -> String {
-    let mut author = Author::default();
-    beginning().into_iter().for_each(|command| author.writes(2, command));
-    let offer = NodeOffer {
+fn offer() -> NodeOffer {
+    NodeOffer {
         mounts: vec!["/srv".to_owned()],
         devices: vec!["example.com/card=0".to_owned()],
         used_networks: vec![],
         mirrors: true,
         large_sectors: true,
-    };
-    let known = NodeFacts { offer, mesh_keys: vec![MeshPublicKey::new([9; 32])], ..facts(2, "two", 2000) };
+        architecture: Some("arm64".to_owned()),
+    }
+}
+
+/// A short and busy life of a cluster at this binary's level.
+fn written() -> String {
+    let mut author = Author::default();
+    beginning().into_iter().for_each(|command| author.writes(2, command));
+    let known =
+        NodeFacts { offer: offer(), mesh_keys: vec![MeshPublicKey::new([9; 32])], ..facts(2, "two", 2000) };
     author.writes(3, Command::RegisterNode(known));
     let set = [("zone".parse().unwrap(), "a".parse().unwrap())].into();
     author.writes(3, Command::LabelNode { node: NodeId(1), set, unset: vec![] });
@@ -369,6 +374,7 @@ fn written() -> String {
     domains::claims_records(&mut author);
     timeline::records_an_incident(&mut author);
     image_updates::deploys_a_newer_image(&mut author);
+    image_updates::deploys_several_images(&mut author);
     network::assigns_addresses(&mut author);
     deploys_everything(&mut author);
     certificates::orders_certificates(&mut author);

@@ -178,8 +178,8 @@ impl Wire for Command {
             Command::RecordImageCheck(project, tag, check) => {
                 Kind::RecordImageCheck(super::image_update::record_to_message(project, tag, check))
             }
-            Command::DeployNewerImage(project, tag, backups) => {
-                Kind::DeployNewerImage(super::image_update::deploy_to_message(project, tag, backups))
+            Command::DeployNewerImage(project, tags, backups) => {
+                Kind::DeployNewerImage(super::image_update::deploy_to_message(project, tags, backups))
             }
             Command::RecordPulls(project, images) => {
                 Kind::RecordPulls(super::origin::pulls_to_message(project, images))

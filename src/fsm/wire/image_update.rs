@@ -9,7 +9,7 @@ use mill_protos::v1 as pb;
 use mill_protos::v1::newer_image::Stage;
 
 use super::Wire;
-use super::read::{Malformed, required, text, time};
+use super::read::{Malformed, required, text, texts, time};
 use crate::Command;
 use crate::image_update::{ImageAttempt, ImageCheck, NewerImage, UpdateStage};
 
@@ -22,18 +22,22 @@ impl Wire for AutoUpdate {
             schedule: self.schedule.clone(),
             time_zone: self.time_zone.clone(),
             rehearse: self.rehearse,
+            is_pinned: self.is_pinned,
+            tasks: self.tasks.iter().map(ToString::to_string).collect(),
         }
     }
 }
 
-pub(super) fn read_policy(message: pb::AutoUpdate) -> AutoUpdate {
+pub(super) fn read_policy(message: pb::AutoUpdate) -> Result<AutoUpdate, Malformed> {
     let action = if message.deploys { UpdateAction::Deploy } else { UpdateAction::Notify };
-    AutoUpdate {
+    Ok(AutoUpdate {
         action,
         schedule: message.schedule,
         time_zone: message.time_zone,
         rehearse: message.rehearse,
-    }
+        is_pinned: message.is_pinned,
+        tasks: texts(&message.tasks, "task name")?,
+    })
 }
 
 pub(super) fn to_message((tag, check): (&ImageRef, &ImageCheck)) -> pb::ImageCheck {
@@ -75,11 +79,16 @@ pub(super) fn read_record(message: pb::RecordImageCheck) -> Result<Command, Malf
 
 pub(super) fn deploy_to_message(
     project: &ProjectName,
-    tag: &ImageRef,
+    tags: &[ImageRef],
     backups: &BTreeMap<VolumeName, String>,
 ) -> pb::DeployNewerImage {
-    let mut message =
-        pb::DeployNewerImage { project: project.to_string(), tag: tag.to_string(), ..Default::default() };
+    let mut tags = tags.iter().map(ToString::to_string);
+    let mut message = pb::DeployNewerImage {
+        project: project.to_string(),
+        tag: tags.next().unwrap_or_default(),
+        further_tags: tags.collect(),
+        ..Default::default()
+    };
     message.backups.extend(backups.iter().map(|(volume, id)| (volume.to_string(), id.clone())));
     message
 }
@@ -89,11 +98,9 @@ pub(super) fn read_deploy(message: pb::DeployNewerImage) -> Result<Command, Malf
     for (volume, id) in message.backups {
         backups.insert(text(&volume, "volume")?, id);
     }
-    Ok(Command::DeployNewerImage(
-        text(&message.project, "project name")?,
-        text(&message.tag, "image")?,
-        backups,
-    ))
+    let mut tags = vec![text(&message.tag, "image")?];
+    tags.extend(texts::<ImageRef>(&message.further_tags, "image")?);
+    Ok(Command::DeployNewerImage(text(&message.project, "project name")?, tags, backups))
 }
 
 fn newer_to_message(newer: &NewerImage) -> pb::NewerImage {
@@ -104,7 +111,13 @@ fn newer_to_message(newer: &NewerImage) -> pb::NewerImage {
         UpdateStage::Waiting => Some(Stage::Waiting(true)),
         UpdateStage::BackingUp { since } => Some(Stage::BackingUpSinceMs(since.0)),
     };
-    pb::NewerImage { from: newer.from.to_string(), to: newer.to.to_string(), stage }
+    pb::NewerImage {
+        from: newer.from.to_string(),
+        to: newer.to.to_string(),
+        stage,
+        task_images: newer.task_images.iter().map(ToString::to_string).collect(),
+        same_as: newer.same_as.iter().map(ToString::to_string).collect(),
+    }
 }
 
 fn read_newer(message: pb::NewerImage) -> Result<NewerImage, Malformed> {
@@ -115,5 +128,11 @@ fn read_newer(message: pb::NewerImage) -> Result<NewerImage, Malformed> {
         Some(Stage::Waiting(_)) => UpdateStage::Waiting,
         Some(Stage::BackingUpSinceMs(since)) => UpdateStage::BackingUp { since: time(since) },
     };
-    Ok(NewerImage { from: text(&message.from, "digest")?, to: text(&message.to, "digest")?, stage })
+    Ok(NewerImage {
+        from: text(&message.from, "digest")?,
+        to: text(&message.to, "digest")?,
+        stage,
+        task_images: texts(&message.task_images, "image")?,
+        same_as: texts(&message.same_as, "digest")?,
+    })
 }

@@ -39,6 +39,7 @@ impl Wire for NodeFacts {
             used_networks: self.offer.used_networks.iter().map(ToString::to_string).collect(),
             mirrors: self.offer.mirrors,
             large_sectors: self.offer.large_sectors,
+            architecture: self.offer.architecture.clone(),
             tls_key: self.tls_key.map(|pin| pin.as_bytes().to_vec()).unwrap_or_default(),
         }
     }
@@ -65,6 +66,7 @@ pub(super) fn facts(message: pb::NodeFacts) -> Result<NodeFacts, Malformed> {
             used_networks: texts(&message.used_networks, "network")?,
             mirrors: message.mirrors,
             large_sectors: message.large_sectors,
+            architecture: message.architecture,
         },
         tls_key: match message.tls_key.as_slice() {
             [] => None,

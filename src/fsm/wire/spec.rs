@@ -84,7 +84,7 @@ pub(super) fn service(message: pb::ServiceSpec) -> Result<ServiceSpec, Malformed
             .is_highly_available
             .map(|high| if high { Availability::High } else { Availability::Normal }),
         disposable: message.disposable,
-        auto_update: message.auto_update.map(super::image_update::read_policy),
+        auto_update: message.auto_update.map(super::image_update::read_policy).transpose()?,
         standbys: each(message.standbys, super::standby::policy)?,
         update: update(&required(message.update, "update")?)?,
         depends_on: texts(&message.depends_on, "depends_on")?,

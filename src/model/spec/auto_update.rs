@@ -3,6 +3,8 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::WorkloadName;
+
 /// Scheduled check of a service's tag for a newer image.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AutoUpdate {
@@ -16,6 +18,12 @@ pub struct AutoUpdate {
     /// True if a newer image is deployed only after it has started on a copy of the project's data.
     #[serde(default, skip_serializing_if = "super::is_default")]
     pub rehearse: bool,
+    /// True if the deploy has named a digest for the tag. A newer image is then only reported.
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub is_pinned: bool,
+    /// The tasks with other tags, such as a migration, that get their newest images when the service does.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tasks: Vec<WorkloadName>,
 }
 
 /// Response to a newer image.

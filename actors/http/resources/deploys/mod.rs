@@ -3,6 +3,7 @@
 mod abstract_sockets;
 mod anonymous_volumes;
 pub(super) mod apply;
+mod auto_updates;
 mod availability;
 pub(super) mod begin;
 mod clean_task;

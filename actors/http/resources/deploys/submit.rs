@@ -22,8 +22,8 @@ use super::images::{UnresolvedImage, check_registries, pin};
 use super::mount_access::{MountPolicy, deployed_specs};
 use super::sent_secrets::{self, NewSecrets};
 use super::{
-    abstract_sockets, anonymous_volumes, grants, image_settings, mounts, moved_data, node_data, origin,
-    partial_recovery, privileges, production_paths, pushed_images, run_actions, volume_sizes,
+    abstract_sockets, anonymous_volumes, auto_updates, grants, image_settings, mounts, moved_data, node_data,
+    origin, partial_recovery, privileges, production_paths, pushed_images, run_actions, volume_sizes,
 };
 use crate::caller::Caller;
 use crate::refusal::rejected_write;
@@ -187,6 +187,7 @@ async fn prepare(
 ) -> Result<PreparedDeploy, ApiError> {
     let cluster = server.cluster_for(caller);
     let (mut parsed, secrets) = read(caller, request, &cluster, &*server.backend.drivers().seal)?;
+    let pinned = auto_updates::pinned(&cluster, &parsed.spec, request);
     override_images(&mut parsed, request)?;
     level::apply_defaults(&mut parsed.spec, cluster.level);
     let mut warnings: Vec<_> = parsed.warnings.iter().cloned().map(Warning::from).collect();
@@ -207,16 +208,9 @@ async fn prepare(
         return Err(ApiError { code: Code::NoImage, ..bad_config(request, &complaints.into()) }
             .hint(pushed_images::HINT));
     }
-    let pinned = pin(&*server.backend, &server.timings, &cluster, &mut parsed.spec).await;
-    let mut notes = pinned.map_err(|unresolved| unresolvable(&parsed, request, &unresolved))?;
+    let mut notes = resolve_tags(server, &cluster, request, &mut parsed).await?;
     pushed_images::note(unavailable, &mut notes);
-    let ports = image_settings::main_ports(server, &cluster, &parsed, &mut notes).await;
-    let ports = ports.map_err(|unread| bad_config(request, &parsed.images_without_digest(&unread).into()))?;
-    if !ports.is_empty() {
-        parsed.set_image_ports(&ports).map_err(|complaints| bad_config(request, &complaints))?;
-    }
-    let adopted = image_settings::adopt_health_checks(server, &cluster, &mut parsed).await;
-    adopted.map_err(|missing| bad_config(request, &parsed.images_without_health(&missing).into()))?;
+    adopt_image_settings(server, &cluster, request, &mut parsed, &mut notes).await?;
     let policy = MountPolicy {
         cluster: &cluster,
         here: &server.node_name(),
@@ -246,6 +240,9 @@ async fn prepare(
     if cluster.level >= level::LEASES {
         mill_control::leases::assign(&mut target);
     }
+    if cluster.level >= level::PROJECT_UPDATES {
+        mill_control::image_updates::set_policies(&mut target, &pinned);
+    }
     volume_sizes::check(server, caller, &target, &mut notes).await?;
     super::mirrors::check(server, caller, &target, &mut notes).await?;
     super::availability::note(&cluster, &target, &mut notes);
@@ -253,6 +250,37 @@ async fn prepare(
     let mut prepared = PreparedDeploy::new(target, notes, warnings, secrets);
     prepared.compare_with_deployed(server, caller, request).await?;
     Ok(prepared)
+}
+
+async fn resolve_tags(
+    server: &Server,
+    cluster: &Cluster,
+    request: &DeployRequest,
+    parsed: &mut ValidConfig,
+) -> Result<Notes, ApiError> {
+    let mut notes = Notes::new();
+    if request.skips_refused_images {
+        notes = auto_updates::skip_refused_images(server, cluster, &mut parsed.spec).await;
+    }
+    let pinned = pin(&*server.backend, &server.timings, cluster, &mut parsed.spec).await;
+    notes.extend(pinned.map_err(|unresolved| unresolvable(parsed, request, &unresolved))?);
+    Ok(notes)
+}
+
+async fn adopt_image_settings(
+    server: &Server,
+    cluster: &Cluster,
+    request: &DeployRequest,
+    parsed: &mut ValidConfig,
+    notes: &mut Notes,
+) -> Result<(), ApiError> {
+    let ports = image_settings::main_ports(server, cluster, parsed, notes).await;
+    let ports = ports.map_err(|unread| bad_config(request, &parsed.images_without_digest(&unread).into()))?;
+    if !ports.is_empty() {
+        parsed.set_image_ports(&ports).map_err(|complaints| bad_config(request, &complaints))?;
+    }
+    let adopted = image_settings::adopt_health_checks(server, cluster, parsed).await;
+    adopted.map_err(|missing| bad_config(request, &parsed.images_without_health(&missing).into()))
 }
 
 impl PreparedDeploy {

@@ -119,10 +119,14 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &TokenArgs) -> Result<
         TokenCommand::List(_) => ui.answer(&api.tokens().await?, |tokens, terminal| list(tokens, terminal)),
         TokenCommand::Revoke(args) => {
             let revoked = api.revoke_token(&args.token).await?;
-            match ui.json {
-                true => ui.answer(&revoked, |_, _| String::new()),
-                false => ui.say(&format!("token `{}` is revoked", revoked.name)),
+            if ui.json {
+                return ui.answer(&revoked, |_, _| String::new());
             }
+            ui.say(&format!("token `{}` is revoked", revoked.name))?;
+            if !revoked.auto_updates.is_empty() {
+                ui.say("warning: it could set `auto-update` for these services, which still deploy what is pushed to their tags:")?;
+            }
+            revoked.auto_updates.iter().try_for_each(|service| ui.say(&format!("  {service}")))
         }
     }
 }

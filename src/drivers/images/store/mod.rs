@@ -148,6 +148,14 @@ impl Images for Store {
         }
     }
 
+    async fn manifests(
+        &self,
+        image: &ImageRef,
+        architectures: &[String],
+    ) -> Result<BTreeSet<Digest>, PullError> {
+        self.shared.remote_manifests(image, architectures).await
+    }
+
     async fn pull(
         &self,
         image: &ImageRef,

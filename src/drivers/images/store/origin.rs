@@ -3,13 +3,14 @@
 //! # Why
 //! The cluster is asked first. A registry that is down may take long to say so, and a failover waits meanwhile.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError};
 
 use bytes::Bytes;
 use mill_model::{Digest, ImageRef, limits};
 
 use super::{SharedStore, unusable};
-use crate::images::manifest::{Document, Manifest, Platform, choose, read};
+use crate::images::manifest::{Document, Manifest, Platform, choose, for_architectures, read};
 use crate::images::registry::{Body, RawManifest};
 use crate::images::{ClusterImages, ImageConfig, InvalidImage, PullError, config, read_document};
 
@@ -39,6 +40,20 @@ impl SharedStore {
             }
         }
         self.registry.manifest(image, digest.as_str()).await
+    }
+
+    pub(super) async fn remote_manifests(
+        &self,
+        image: &ImageRef,
+        architectures: &[String],
+    ) -> Result<BTreeSet<Digest>, PullError> {
+        let digest =
+            image.digest.as_ref().ok_or_else(|| PullError::NotPinned { image: image.clone().into() })?;
+        let given = self.remote_manifest(image, digest).await?;
+        Ok(match read(image, given.media_type.as_deref(), &given.body)? {
+            Document::Manifest(_) => [digest.clone()].into(),
+            Document::Index(entries) => for_architectures(&entries, architectures),
+        })
     }
 
     /// Returns the manifest for this machine, and the documents that lead to it.

@@ -1,12 +1,14 @@
 //! Tests the scheduled checks of tags, and the deploys of newer images.
 
+mod together;
+
 use std::fs;
 use std::time::Duration;
 
 use mill_cli::Exit;
 use mill_drivers::clock::Clock as _;
 use mill_drivers::containers::Script;
-use mill_drivers::images::{ImageConfig, PullError};
+use mill_drivers::images::{ImageConfig, PullError, architecture};
 use mill_fsm::image_update::UpdateStage;
 use mill_model::{Digest, ImageRef};
 
@@ -34,6 +36,7 @@ impl Project {
     async fn deployed_on(node: TestNode, services: &str) -> Self {
         let root = Client::on_node(&node);
         node.fakes.images.set_tag(&tag(), digest('a'));
+        node.fakes.containers.script("migrate", Script { ends: Some((ms(100), 0)), ..Script::default() });
         let services = services.replace("APP", &format!("image: {}", tag())).replace("DEPLOY", DEPLOY);
         root.write("compose.yaml", &format!("services:\n{services}\nvolumes: {{data: {{}}}}"));
         root.expect("up", Exit::Ok).await;
@@ -44,6 +47,10 @@ impl Project {
     /// Moves the tag, and waits for the next check with its deploy.
     async fn release(&self, digit: char) {
         self.node.fakes.images.set_tag(&tag(), digest(digit));
+        self.check().await;
+    }
+
+    async fn check(&self) {
         jump_to_next_check(&self.node);
         pass(secs(5)).await;
         until("the update has ended", async || {
@@ -160,6 +167,10 @@ fn digest_that_failed_or_was_rolled_back_is_not_tried_again() {
         project.reports("image_update", "has tried it already").await;
         assert!(project.digests().starts_with('a'));
 
+        let output = project.root.expect("up", Exit::Ok).await;
+        assert!(output.contains("has tried it already") && output.contains("--pull always"), "{output}");
+        assert!(project.digests().starts_with('a'));
+
         project.release('c').await;
         assert_eq!(project.digests(), "cc");
         project.root.expect("rollback", Exit::Ok).await;
@@ -234,13 +245,9 @@ fn new_leader_continues_an_update() {
 fn doubtful_update_becomes_a_notification() {
     run_test(async || {
         let project = Project::deployed("  web: {APP, DEPLOY}\n  worker: {APP}").await;
-        project.declare_volume('b', "/new");
-
-        for (digit, reason) in [('b', "another `VOLUME`"), ('c', "`worker` has the same tag")] {
-            project.release(digit).await;
-            project.reports("image_update", reason).await;
-            assert_eq!(project.digests(), "aa");
-        }
+        project.release('b').await;
+        project.reports("image_update", "`worker` has the same tag").await;
+        assert_eq!(project.digests(), "aa");
     });
 }
 
@@ -352,5 +359,84 @@ fn deploy_and_rehearsal_refuse_an_image_that_expects_the_data_elsewhere() {
         project.root.expect("up", Exit::Refused).await;
         project.root.expect("up --yes", Exit::Ok).await;
         assert_eq!(project.digests(), "b");
+    });
+}
+
+#[test]
+fn rebuild_for_another_platform_is_no_newer_image() {
+    run_test(async || {
+        let project = Project::deployed("  web: {APP, DEPLOY, restart: always}").await;
+        for (index, own, other) in [('a', '1', '2'), ('b', '1', '3'), ('c', '4', '3'), ('d', '4', '5')] {
+            let manifests =
+                vec![(architecture().to_owned(), digest(own)), ("s390x".to_owned(), digest(other))];
+            project.node.fakes.images.set_index(digest(index), manifests);
+        }
+        project.release('b').await;
+        assert_eq!(project.digests(), "a");
+
+        project.release('c').await;
+        project.root.expect("rollback", Exit::Ok).await;
+        project.node.fakes.images.set_tag(&tag(), digest('d'));
+        project.root.expect("up", Exit::Ok).await;
+        project.check().await;
+        project.reports("image_update", "has tried it already").await;
+        assert_eq!(project.digests(), "a");
+
+        project.root.expect("up --pull always", Exit::Ok).await;
+        assert_eq!(project.digests(), "d");
+    });
+}
+
+#[test]
+fn digest_on_the_command_line_stays_until_the_tag_is_deployed_again() {
+    run_test(async || {
+        let project = Project::deployed("  web: {APP, DEPLOY}").await;
+        project.root.expect(&format!("up --image web={}", tag().pinned(digest('a'))), Exit::Ok).await;
+        project.root.expect("compose up -d", Exit::Ok).await;
+        project.release('b').await;
+        project.reports("image_update", "pinned its digest").await;
+        assert_eq!(project.digests(), "a");
+
+        project.root.expect("up", Exit::Ok).await;
+        project.release('c').await;
+        assert_eq!(project.digests(), "c");
+    });
+}
+
+#[test]
+fn broken_service_is_updated_and_a_stopped_one_stays_stopped() {
+    run_test(async || {
+        let project =
+            Project::deployed("  web: {APP, DEPLOY, restart: always}\n  worker: {APP, DEPLOY}").await;
+        project.root.expect("stop worker", Exit::Ok).await;
+        let containers = &project.node.fakes.containers;
+        containers.script("app", Script { ends: Some((ms(100), 1)), ..Script::default() });
+        containers.end(containers.running().first().unwrap(), 1);
+        pass(secs(30)).await;
+
+        containers.script("app", Script::default());
+        project.release('b').await;
+        assert_eq!(project.digests(), "bb");
+        assert_eq!(containers.running().len(), 1);
+    });
+}
+
+#[test]
+fn update_is_audited_and_a_revocation_names_its_services() {
+    run_test(async || {
+        let project = Project::deployed("  web: {APP, DEPLOY}").await;
+        project.release('b').await;
+        let audit = project.node.api().audit(None).await.unwrap();
+        let record = audit.iter().find(|record| record.token == "auto-update").unwrap();
+        assert!(record.what.contains("registry.test/app:v1 (bbbbbbbbbbbb)"), "{record:?}");
+
+        for (name, scope, is_named) in [("ci", "notes", true), ("other", "shop", false)] {
+            project
+                .root
+                .expect(&format!("token create --role deployer --name {name} --project {scope}"), Exit::Ok)
+                .await;
+            let output = project.root.expect(&format!("token revoke {name}"), Exit::Ok).await;
+            assert_eq!(output.contains("notes/web (registry.test/app:v1)"), is_named, "{output}");
+        }
     });
 }

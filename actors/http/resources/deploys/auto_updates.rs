@@ -1,0 +1,106 @@
+//! Keeps a deploy and `auto-update` from undoing each other's choice of images.
+
+use std::collections::BTreeSet;
+
+use mill_actors::images::is_same_on_all_nodes;
+use mill_api::deploys::DeployRequest;
+use mill_api::plan::{Warning, WarningCode};
+use mill_control::image_updates::{WatchedTag, watched_tags};
+use mill_fsm::Cluster;
+use mill_fsm::image_update::UpdateStage;
+use mill_model::{ImageRef, ProjectSpec, WorkloadName};
+use mill_views::plan::Notes;
+use tokio::time::timeout;
+
+use super::images::containers_mut;
+use crate::server::Server;
+
+/// Lists the services and tasks whose digests a user has named. `file` must not have the request's images yet.
+pub(super) fn pinned(
+    cluster: &Cluster,
+    file: &ProjectSpec,
+    request: &DeployRequest,
+) -> BTreeSet<WorkloadName> {
+    // A Compose client also sends the digests that it keeps. Those keep their pins.
+    let is_kept_pin = |name: &WorkloadName, image: &ImageRef| {
+        let deployed = cluster.projects.get(&file.name).and_then(|project| project.services.get(name));
+        deployed.is_some_and(|it| {
+            it.spec.container.image == *image && it.spec.auto_update.iter().any(|it| it.is_pinned)
+        })
+    };
+    let is_pinned = |name: &WorkloadName, in_file: &ImageRef| match request.images.get(name) {
+        Some(image) => {
+            let is_named = request.origin.is_none() || request.pinned.contains(name) || image == in_file;
+            image.digest.is_some() && (is_named || is_kept_pin(name, image))
+        }
+        None => in_file.digest.is_some(),
+    };
+    let mut pinned = BTreeSet::new();
+    pinned.extend(
+        file.workloads().filter(|(name, it, _)| is_pinned(name, &it.image)).map(|(name, ..)| name.clone()),
+    );
+    pinned
+}
+
+/// Pins the present images where a tag points to one that `auto-update` has refused or rolled back. The tasks of such a
+/// service keep theirs too.
+pub(super) async fn skip_refused_images(
+    server: &Server,
+    cluster: &Cluster,
+    target: &mut ProjectSpec,
+) -> Notes {
+    let mut notes = Notes::new();
+    let project = target.name.clone();
+    for watched in watched_tags(cluster).iter().filter(|watched| watched.project.name == project) {
+        let Some(newer) = watched.newer() else { continue };
+        let reason = match &newer.stage {
+            UpdateStage::Refused(_) if watched.stage_by_settings().is_some() => continue,
+            UpdateStage::Refused(reason) => format!("`auto-update` hasn't deployed it: {reason}"),
+            UpdateStage::Deployed if cluster.open_deploys(&project).next().is_none() => {
+                "its automatic deploy was rolled back".to_owned()
+            }
+            _ => continue,
+        };
+        let is_resolved = target.containers().any(|container| container.image == watched.tag);
+        if !is_resolved || !still_points_to(server, cluster, &watched.tag.pinned(newer.to.clone())).await {
+            continue;
+        }
+
+        let followers = watched.project.task_images_following(&watched.tag);
+        for (name, container) in containers_mut(target) {
+            if container.image == watched.tag {
+                container.image =
+                    present_image(watched, name).unwrap_or_else(|| watched.tag.pinned(newer.from.clone()));
+                if container.image.digest.as_ref() != Some(&newer.to) {
+                    notes.entry(name.clone()).or_default().push(Warning::new(
+                        WarningCode::ImageSkipped,
+                        format!(
+                            "keeping the current digest of {}: there is a newer one, but {reason}",
+                            watched.tag
+                        ),
+                        "`mill up --pull always` deploys it",
+                    ));
+                }
+            } else if let Some(present) = followers.iter().find(|image| image.unpinned() == container.image) {
+                container.image = (*present).clone();
+            }
+        }
+    }
+    notes
+}
+
+fn present_image(watched: &WatchedTag<'_>, name: &WorkloadName) -> Option<ImageRef> {
+    let service = watched.project.services.get(name).map(|service| &service.spec.container.image);
+    let image = service.or_else(|| watched.project.tasks.get(name).map(|task| &task.spec.container.image))?;
+    (image.unpinned() == watched.tag).then(|| image.clone())
+}
+
+/// A registry that doesn't answer counts as unchanged.
+async fn still_points_to(server: &Server, cluster: &Cluster, refused: &ImageRef) -> bool {
+    let images = &*server.backend.drivers().images;
+    let compare = async {
+        let latest = refused.pinned(images.resolve(&refused.unpinned()).await?);
+        is_same_on_all_nodes(images, cluster, &latest, refused).await
+    };
+    !matches!(timeout(server.timings.resolve_deadline, compare).await, Ok(Ok(false)))
+}
