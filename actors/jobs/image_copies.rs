@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mill_control::backups::History;
-use mill_drivers::host;
 use mill_drivers::images::{BlobFile, BlobStore, BuildCaches};
 use mill_fsm::image::PushedImage;
 use mill_fsm::{Cluster, Command};
@@ -24,6 +23,9 @@ use crate::raft::LogClient;
 
 /// Room that a release needs, in sizes of its image: for the delta, its unpacked base, the rebuilt layer, and that unpacked.
 const RELEASE_ROOM_FACTOR: u64 = 4;
+
+/// Time for which a nearly full disk keeps the blobs of an unfinished push. It covers the upload of that image's other layers.
+const TIGHT_UPLOAD_KEPT: Duration = Duration::from_mins(30);
 
 pub(super) struct CopyJob {
     node: Arc<MemberContext>,
@@ -157,8 +159,7 @@ impl CopyJob {
         let cluster = self.node.cluster();
         let newest = cluster.images.values().max_by_key(|image| image.pushed_at);
         let needed = newest.map_or(0, |image| image.bytes.0.saturating_mul(RELEASE_ROOM_FACTOR));
-        host::disk(self.node.home.path())
-            .is_some_and(|disk| disk.free.0 < disk_reserve(&disk).saturating_add(needed))
+        self.copies.store.disk().is_some_and(|disk| disk.free.0 < disk_reserve(&disk).saturating_add(needed))
     }
 
     /// A purge removes a project's images, and its cache follows them.
@@ -192,11 +193,16 @@ impl CopyJob {
         }
 
         let (mut removals, timings) = (BTreeMap::new(), &self.node.timings);
-        let grace = if self.is_disk_tight() { Duration::ZERO } else { timings.collect_every };
+        let (grace, upload_kept) = if self.is_disk_tight() {
+            (Duration::ZERO, TIGHT_UPLOAD_KEPT.min(timings.pull_kept))
+        } else {
+            (timings.collect_every, timings.pull_kept)
+        };
         for file in self.copies.store.files().await?.into_iter().filter(|file| !used.contains(&file.name)) {
             // The blobs of an unfinished push wait for the next one.
-            let wait = if self.used.contains(&file.name) { grace } else { timings.pull_kept };
-            match self.removals.get(&file).copied().unwrap_or_else(|| Instant::now() + wait) {
+            let wait = if self.used.contains(&file.name) { grace } else { upload_kept };
+            let latest = Instant::now() + wait;
+            match self.removals.get(&file).map_or(latest, |due| latest.min(*due)) {
                 due if due <= Instant::now() => self.copies.store.remove(&file).await?,
                 due => _ = removals.insert(file, due),
             }

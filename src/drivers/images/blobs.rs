@@ -100,6 +100,11 @@ impl BlobStore {
         self.root.join(owner.directory_name())
     }
 
+    /// Returns the file system of the blobs. An operator may have mounted another one there.
+    pub fn disk(&self) -> Option<host::Disk> {
+        host::disk(&self.root)
+    }
+
     /// Returns true if no blob was ever stored.
     pub fn is_unused(&self) -> bool {
         !self.root.exists()

@@ -24,8 +24,8 @@ use crate::files;
 /// No project can have this name.
 const DIFF_IDS: &str = "_diff-ids";
 
-/// Bytes of a base that are unpacked between two checks of the free space.
-const UNPACK_STEP_BYTES: u64 = 16 << 20;
+/// Bytes of a base that are unpacked between two checks of the free space. Each check demands this much, also for a small layer.
+const UNPACK_STEP_BYTES: u64 = 1 << 20;
 
 /// Large enough that system calls don't matter beside hashing.
 const BUFFER_BYTES: usize = 256 << 10;
