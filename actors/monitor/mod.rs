@@ -1,5 +1,5 @@
 //! Watches the cluster without a request: records load, judges canaries, sends notifications, ships logs and traces, and
-//! checks the node's network, its backup directory, its Docker Engine, and for failovers after a boot.
+//! checks the node's network, its resources, its backup directory, its Docker Engine, and for failovers after a boot.
 //!
 //! - owns: one job for each of these
 //! - messages from: none
@@ -20,6 +20,7 @@ mod observer;
 mod other_nodes;
 pub mod problems;
 mod records;
+mod resource_check;
 mod shipping;
 mod shipping_tallies;
 mod store_check;
@@ -61,6 +62,7 @@ impl Actor for Monitor {
         spawn(ctx, &observer, "log-shipping", shipping::LogShipping::new)?;
         spawn(ctx, &observer, "network-check", network_check::NetworkCheck::new)?;
         spawn(ctx, &observer, "notifications", notifications::Sender::new)?;
+        spawn(ctx, &observer, "resource-check", resource_check::ResourceCheck::new)?;
         spawn(ctx, &observer, "store-check", store_check::StoreCheck::new)?;
         spawn(ctx, &observer, "trace-shipping", shipping::TraceShipping::new)?;
         spawn(ctx, &observer, "trials", trials::Judge::new)?;

@@ -28,6 +28,8 @@ pub struct Records {
     pub(super) store: watch::Sender<Option<Warning>>,
     /// The result of the last check of the node's Docker Engine.
     pub(super) docker: watch::Sender<Vec<Warning>>,
+    /// The result of the last check of the node's resources.
+    pub(super) resources: watch::Sender<Vec<Warning>>,
     pub shipped: ShippingTallies,
 }
 
@@ -37,6 +39,7 @@ impl Records {
         let mut warnings = self.network.borrow().clone();
         warnings.extend(self.store.borrow().clone());
         warnings.extend(self.docker.borrow().clone());
+        warnings.extend(self.resources.borrow().clone());
         warnings
     }
 }

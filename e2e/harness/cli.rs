@@ -151,15 +151,17 @@ impl Mill {
         serde_json::from_str(&ran.out).or_fail(format_args!("`mill {} --json`: {}", args.join(" "), ran.out))
     }
 
-    /// Checks that `mill status` has no warning but those of a disk that fills up: a scenario has no influence on how
-    /// full the machine's disk is.
+    /// Checks that `mill status` has no warning but those about the machine itself: a scenario has no influence on its
+    /// disk, its memory or its updates.
     ///
     /// # Errors
     /// It has another one.
     pub fn warns_of_nothing(&self) -> Result<(), Failed> {
         let status = self.json(&["status"])?;
-        let is_of_the_disk = |warning: &Value| warning.to_string().contains("a node's disk is ");
-        let ill = status.list("/warnings")?.iter().find(|warning| !is_of_the_disk(warning));
+        let of_machine = ["a node's disk is ", "a node is running out of ", "a node needs a reboot"];
+        let is_of_machine =
+            |warning: &Value| of_machine.iter().any(|text| warning.to_string().contains(text));
+        let ill = status.list("/warnings")?.iter().find(|warning| !is_of_machine(warning));
         expect(ill.is_none(), "`mill status` warns of nothing", ill)
     }
 

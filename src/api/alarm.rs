@@ -178,9 +178,13 @@ pub enum Alarm {
     ImageUpdate,
     /// Such a tag can't be resolved.
     ImageCheck,
+    /// A node has nearly used up its memory, its inodes, or a limit of its kernel.
+    Exhaustion,
+    /// A node has installed updates that need a reboot.
+    Reboot,
 }
 
-mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, StoreBackup, BackupShrunk, BackupsStopped, Store, StoreDirectory, Verification, BackupStart, Apart, Runtime, VolumeFull, VolumeCritical, VolumeMissing, VolumeDamaged, VolumeSetAside, VolumeWaits, VolumeStuck, Standby, VolumeUnconfirmed, VolumeDiverged, FileServer, Sealed, DiskFilling, DiskFull, PasswordExpires, ClockSet, Notification, Shipping, PublicDatabase, ContainerPaths, NetworkOverlap, TokenExpires, CaExpires, AppArmor, JobStuck, DockerTwin, Mirror, Availability, Domain, Restored, AdoptionUnfinished, ImageUpdate, ImageCheck);
+mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, StoreBackup, BackupShrunk, BackupsStopped, Store, StoreDirectory, Verification, BackupStart, Apart, Runtime, VolumeFull, VolumeCritical, VolumeMissing, VolumeDamaged, VolumeSetAside, VolumeWaits, VolumeStuck, Standby, VolumeUnconfirmed, VolumeDiverged, FileServer, Sealed, DiskFilling, DiskFull, PasswordExpires, ClockSet, Notification, Shipping, PublicDatabase, ContainerPaths, NetworkOverlap, TokenExpires, CaExpires, AppArmor, JobStuck, DockerTwin, Mirror, Availability, Domain, Restored, AdoptionUnfinished, ImageUpdate, ImageCheck, Exhaustion, Reboot);
 
 impl Alarm {
     pub const fn as_str(self) -> &'static str {
@@ -230,6 +234,8 @@ impl Alarm {
             Self::Mirror => "a mirror isn't ready",
             Self::ImageUpdate => "a newer image is available",
             Self::ImageCheck => "an image can't be checked for updates",
+            Self::Reboot => "a node needs a reboot for its updates",
+            Self::Exhaustion => "a node is running out of a resource",
             Self::JobStuck => "a cron job doesn't end",
             Self::ContainerPaths => "a path of the container network is blocked",
             Self::NetworkOverlap => "two networks overlap",
@@ -282,6 +288,8 @@ impl Alarm {
             Self::Mirror => "mirror",
             Self::ImageUpdate => "image_update",
             Self::ImageCheck => "image_check",
+            Self::Reboot => "reboot",
+            Self::Exhaustion => "exhaustion",
             Self::JobStuck => "job_stuck",
             Self::DockerTwin => "docker_twin",
             Self::AdoptionUnfinished => "adoption_unfinished",
@@ -372,6 +380,8 @@ impl Alarm {
             Self::Mirror => crate::mirrors::MIRROR_STUCK,
             Self::ImageUpdate => IMAGE_UPDATE,
             Self::ImageCheck => IMAGE_CHECK,
+            Self::Reboot => crate::nodes::REBOOT_NEEDED,
+            Self::Exhaustion => crate::nodes::EXHAUSTION,
             Self::JobStuck => crate::tasks::JOB_STUCK,
             Self::DockerTwin => crate::adoption::DOCKER_TWIN,
             Self::AdoptionUnfinished => crate::adoption::UNFINISHED,

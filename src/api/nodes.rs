@@ -71,6 +71,16 @@ impl Api {
     }
 }
 
+pub(crate) const EXHAUSTION: Advice = Advice::mend(
+    "nothing is failing yet; at the limit, programs on the node can't write files, start threads or open connections, or are killed",
+    "find what uses it, with `mill top` for memory and disks, or raise the limit that the warning names",
+);
+
+pub(crate) const REBOOT_NEEDED: Advice = Advice::mend(
+    "the node still runs the earlier kernel or libraries, without their security fixes",
+    "run `mill reboot NODE`, which moves the node's replicas first",
+);
+
 /// A machine of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Node {

@@ -10,6 +10,7 @@ use crate::cloud::FakeCloud;
 use crate::containers::FakeContainers;
 use crate::datapath::FakeDatapath;
 use crate::dns_provider::FakeDnsRecords;
+use crate::gauges::FakeGauges;
 use crate::images::FakeImages;
 use crate::node_drivers::Drivers;
 use crate::notify::FakeNotifier;
@@ -26,6 +27,7 @@ use crate::volumes::{FakeScratch, FakeVolumes};
 pub struct Fakes {
     pub containers: FakeContainers,
     pub devices: FakeDevices,
+    pub gauges: FakeGauges,
     pub images: FakeImages,
     pub scratch: FakeScratch,
     pub volumes: FakeVolumes,
@@ -47,6 +49,7 @@ impl Default for Fakes {
         Self {
             containers: FakeContainers::default(),
             devices: FakeDevices::default(),
+            gauges: FakeGauges::default(),
             images: FakeImages::default(),
             scratch: FakeScratch::default(),
             volumes: FakeVolumes::default(),
@@ -70,6 +73,7 @@ impl Fakes {
         Drivers {
             containers: Arc::new(self.containers.clone()),
             devices: Arc::new(self.devices.clone()),
+            gauges: Arc::new(self.gauges.clone()),
             images: Arc::new(self.images.clone()),
             scratch: Arc::new(self.scratch.clone()),
             volumes: Arc::new(self.volumes.clone()),

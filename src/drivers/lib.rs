@@ -18,6 +18,7 @@ mod error_chain;
 #[cfg(any(test, feature = "fakes"))]
 pub mod fakes;
 mod files;
+pub mod gauges;
 pub mod handover;
 pub mod host;
 pub mod images;

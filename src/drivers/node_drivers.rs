@@ -15,6 +15,7 @@ use crate::containers::Containers;
 use crate::datapath::Datapath;
 use crate::disk::Disk;
 use crate::dns_provider::DnsRecords;
+use crate::gauges::Gauges;
 use crate::images::Images;
 use crate::logs::Logs;
 use crate::mesh::Mesh;
@@ -52,6 +53,7 @@ pub struct NodeDrivers {
 pub struct Drivers {
     pub containers: Arc<dyn Containers>,
     pub devices: Arc<dyn Devices>,
+    pub gauges: Arc<dyn Gauges>,
     pub images: Arc<dyn Images>,
     pub scratch: Arc<dyn EphemeralVolumes>,
     pub volumes: Arc<dyn Volumes>,

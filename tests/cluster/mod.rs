@@ -19,6 +19,7 @@ mod deletions;
 mod devices;
 mod disks;
 mod domains;
+mod exhaustion;
 mod first_deploy;
 mod formation;
 mod full_restore;

@@ -31,14 +31,21 @@ async fn status(Call { server, caller, cluster, .. }: Call) -> Answer<Status> {
     Ok(status)
 }
 
-/// The results of each node's checks of its network, its backup directory and its Docker Engine.
+/// The results of each node's checks of its network, its resources, its backup directory and its Docker Engine.
 async fn check_warnings(server: &Server, cluster: &Cluster, caller: &Caller) -> Vec<String> {
     let others = server
         .ask_others(cluster, caller, |api, _| async move { api.call(status::PROBLEMS, &(), &()).await })
         .await;
     let is_visible = |project: Option<&ProjectName>| project.is_none_or(|project| caller.role.sees(project));
-    let kinds = [Alarm::ContainerPaths, Alarm::NetworkOverlap, Alarm::StoreDirectory, Alarm::DockerTwin]
-        .map(Alarm::kind);
+    let kinds = [
+        Alarm::ContainerPaths,
+        Alarm::NetworkOverlap,
+        Alarm::StoreDirectory,
+        Alarm::DockerTwin,
+        Alarm::Exhaustion,
+        Alarm::Reboot,
+    ]
+    .map(Alarm::kind);
     let others = others
         .into_iter()
         .flat_map(|page| page.problems)

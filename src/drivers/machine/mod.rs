@@ -10,6 +10,7 @@ use crate::clock::SystemClock;
 use crate::cloud::HttpCloud;
 use crate::containers::{ContainerError, Runtime, RuntimeConfig};
 use crate::datapath::KernelDatapath;
+use crate::gauges::KernelGauges;
 use crate::images::{RegistrySettings, Store};
 use crate::node_drivers::Drivers;
 use crate::notify::NetworkNotifier;
@@ -53,6 +54,7 @@ impl HostDrivers {
             datapath: Arc::new(datapath.clone()),
             containers: Arc::new(containers),
             devices: Arc::new(HostDevices::of_node()),
+            gauges: Arc::new(KernelGauges { data: data.to_owned() }),
             images: Arc::new(Store::new(&runtime.socket, registries, Arc::clone(timings))),
             scratch: Arc::new(LoopScratch::new(data.join("scratch"))),
             volumes: Arc::new(volumes.clone()),

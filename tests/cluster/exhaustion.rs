@@ -1,0 +1,31 @@
+//! Tests that a node reports what it runs out of, and that a lack of it stops nothing that runs.
+
+use mill_cli::Exit;
+use mill_drivers::gauges::{Gauge, Resource};
+
+use super::client::{Client, compose_nodes, run_test};
+use super::{pass, secs};
+
+#[test]
+fn any_node_reports_a_limit_that_is_near_and_a_pending_reboot() {
+    run_test(async || {
+        let nodes = compose_nodes(2).await;
+        let root = Client::on_node(&nodes[0]);
+        let gauges = &nodes[1].fakes.gauges;
+        gauges.set(vec![
+            Gauge { resource: Resource::TrackedConnections, used: 90, limit: 100 },
+            Gauge { resource: Resource::Memory, used: 90, limit: 100 },
+        ]);
+        gauges.require_reboot(Some("/run/reboot-required".into()));
+        pass(secs(20)).await;
+        let status = root.expect("status", Exit::Ok).await;
+        assert!(status.contains("node-2 has used 90 % of its tracked connections"), "{status}");
+        assert!(status.contains("needs a reboot") && !status.contains("of its memory"), "{status}");
+
+        gauges.set(vec![]);
+        gauges.require_reboot(None);
+        pass(secs(20)).await;
+        let status = root.expect("status", Exit::Ok).await;
+        assert!(!status.contains("running out") && !status.contains("reboot"), "{status}");
+    });
+}
