@@ -9,6 +9,7 @@
 //! What it decides is [`mill_control::node::AgentCore`]'s.
 
 mod clean_up;
+mod disk_check;
 mod prefetch;
 mod session;
 mod shutdown;

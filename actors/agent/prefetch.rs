@@ -4,7 +4,7 @@ use mill_control::dispatch::NodeEvent;
 use mill_model::{Failure, ImageRef};
 use tracing::{debug, info};
 
-use super::{Agent, Msg};
+use super::{Agent, Msg, disk_check};
 use crate::images;
 use crate::kit::{ActorContext, Crash, TaskHandle, TimerHandle};
 
@@ -21,7 +21,11 @@ impl Agent {
     pub(super) fn fetch(&mut self, ctx: &ActorContext<Self>, errand: u64, image: ImageRef) {
         info!(%image, "fetching an image ahead of its allocs");
         let (images, timings) = (self.images.clone(), ctx.timings().clone());
-        let get = async move { images::get(&images, &image, &timings).await };
+        let home = self.home.clone();
+        let get = async move {
+            images::get(&images, &image, &timings).await?;
+            disk_check::check(&home, &image).await
+        };
         let task = ctx.spawn_task("fetch", get, move |result| Msg::Fetched { errand, result });
         self.errands.insert(errand, Prefetch::Asked(task));
     }

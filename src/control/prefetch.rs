@@ -6,7 +6,7 @@
 //! 2. The node gets them all at once, tries again what fails, and keeps them from being collected. Whenever one's
 //!    state changes it says how all of them are: [`PrefetchReport`].
 //! 3. A stop-first step stops a replica only when the node that will run its successor has said that the image is
-//!    there. It turns back, with nothing stopped, when the node fails to get it for good.
+//!    there. It turns back, with nothing stopped, when the node fails to get it for good, or lacks the disk space for a start.
 //!
 //! # Why
 //! Nothing of this is replicated. What is wanted follows from the deploys; what is there, each node says in its

@@ -233,7 +233,7 @@ impl fmt::Display for StepState {
 pub enum StepReason {
     /// A new replica, or the task, failed too often or for good.
     AllocFailed { alloc: AllocId, failure: Failure },
-    /// A node couldn't get the new version's image; nothing was stopped for it.
+    /// A node couldn't get the new version's image, or lacks the disk space to start it; nothing was stopped for it.
     FetchFailed { node: NodeName, failure: Failure },
     /// It took longer than its `update.deadline`.
     Deadline {

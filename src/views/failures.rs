@@ -50,6 +50,12 @@ pub fn step_hint(cluster: &Cluster, deploy: &Deploy, step: &Step) -> Option<Stri
             );
             (hint(failure, Some(alloc)), has_run || is_for_memory(failure))
         }
+        StepReason::FetchFailed { node, failure: Failure::Runtime { .. } } => (
+            format!(
+                "the running version wasn't stopped. Free disk space on {node}, and deploy again; `mill status` shows what takes it"
+            ),
+            false,
+        ),
         StepReason::FetchFailed { failure, .. } => (hint(failure, None), false),
         StepReason::Deadline { obstacle: Some(Obstacle::NoPlace { .. }), .. } => (
             "reserve fewer resources or add capacity: `mill nodes` shows the free capacity, and \
@@ -67,6 +73,12 @@ pub fn step_hint(cluster: &Cluster, deploy: &Deploy, step: &Step) -> Option<Stri
         StepReason::Deadline { obstacle: None, .. } => {
             let logs = format!("`mill logs {}/{} --all` shows its logs", deploy.project, step.name);
             (format!("{logs}; if it needs more time to start, raise `update deadline=…`"), true)
+        }
+        // Neither version has reached the data.
+        StepReason::RollbackFailed { cause, failure: Some(failure @ Failure::Runtime { .. }) }
+            if matches!(**cause, StepReason::AllocFailed { failure: Failure::Runtime { .. }, .. }) =>
+        {
+            (hint(failure, None), false)
         }
         StepReason::RollbackFailed { .. } => (failed_rollback_hint(deploy, step), false),
         StepReason::Regression(_) => (

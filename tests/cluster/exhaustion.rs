@@ -3,7 +3,7 @@
 use mill_cli::Exit;
 use mill_drivers::gauges::{Gauge, Resource};
 
-use super::client::{Client, compose_nodes, run_test};
+use super::client::{Client, compose_nodes, only_node, run_test};
 use super::{pass, secs};
 
 #[test]
@@ -27,5 +27,34 @@ fn any_node_reports_a_limit_that_is_near_and_a_pending_reboot() {
         pass(secs(20)).await;
         let status = root.expect("status", Exit::Ok).await;
         assert!(!status.contains("running out") && !status.contains("reboot"), "{status}");
+    });
+}
+
+#[test]
+fn deploy_and_restart_on_a_full_disk_leave_the_database_running() {
+    run_test(async || {
+        let node = only_node().await;
+        let root = Client::on_node(&node);
+        let write = |version: u32| {
+            let db = format!(
+                "{{image: registry.test/db:v1, volumes: ['data:/db'], environment: {{V: {version}}}}}"
+            );
+            root.write("compose.yaml", &format!("services: {{db: {db}}}\nvolumes: {{data: {{}}}}"));
+        };
+        write(1);
+        root.expect("up", Exit::Ok).await;
+        let running = node.fakes.containers.running();
+
+        node.fakes.gauges.fill_disk(true);
+        write(2);
+        for line in ["up", "restart db"] {
+            let outcome = root.run(line).await;
+            assert!(outcome.exit != Exit::Ok && outcome.text.contains("Free disk space"), "{}", outcome.text);
+            assert_eq!(node.fakes.containers.running(), running);
+        }
+
+        node.fakes.gauges.fill_disk(false);
+        root.expect("up", Exit::Ok).await;
+        assert_ne!(node.fakes.containers.running(), running);
     });
 }
