@@ -9,6 +9,11 @@ const LOG_TROUBLE: Advice = Advice::mend(
     "free disk space, remount the disk writable, or check `dmesg`; the node recovers automatically once it can write",
 );
 
+const NO_LEADER: Advice = Advice::mend(
+    "containers keep running, but writes are refused",
+    "if this lasts more than a few seconds, run `mill doctor` and `journalctl -u mill` on the node",
+);
+
 const PUBLIC_DATABASE: Advice = Advice::mend(
     "anyone who reaches a node can connect to the database",
     "close it with `mill up --close-port SERVICE:PORT`, or confirm it with `--open-port SERVICE:PORT`",
@@ -178,13 +183,15 @@ pub enum Alarm {
     ImageUpdate,
     /// Such a tag can't be resolved.
     ImageCheck,
+    /// A replica keeps failing, and runs in between.
+    Crashes,
     /// A node has nearly used up its memory, its inodes, or a limit of its kernel.
     Exhaustion,
     /// A node has installed updates that need a reboot.
     Reboot,
 }
 
-mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, StoreBackup, BackupShrunk, BackupsStopped, Store, StoreDirectory, Verification, BackupStart, Apart, Runtime, VolumeFull, VolumeCritical, VolumeMissing, VolumeDamaged, VolumeSetAside, VolumeWaits, VolumeStuck, Standby, VolumeUnconfirmed, VolumeDiverged, FileServer, Sealed, DiskFilling, DiskFull, PasswordExpires, ClockSet, Notification, Shipping, PublicDatabase, ContainerPaths, NetworkOverlap, TokenExpires, CaExpires, AppArmor, JobStuck, DockerTwin, Mirror, Availability, Domain, Restored, AdoptionUnfinished, ImageUpdate, ImageCheck, Exhaustion, Reboot);
+mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, StoreBackup, BackupShrunk, BackupsStopped, Store, StoreDirectory, Verification, BackupStart, Apart, Runtime, VolumeFull, VolumeCritical, VolumeMissing, VolumeDamaged, VolumeSetAside, VolumeWaits, VolumeStuck, Standby, VolumeUnconfirmed, VolumeDiverged, FileServer, Sealed, DiskFilling, DiskFull, PasswordExpires, ClockSet, Notification, Shipping, PublicDatabase, ContainerPaths, NetworkOverlap, TokenExpires, CaExpires, AppArmor, JobStuck, DockerTwin, Mirror, Availability, Domain, Restored, AdoptionUnfinished, ImageUpdate, ImageCheck, Crashes, Exhaustion, Reboot);
 
 impl Alarm {
     pub const fn as_str(self) -> &'static str {
@@ -236,6 +243,7 @@ impl Alarm {
             Self::ImageCheck => "an image can't be checked for updates",
             Self::Reboot => "a node needs a reboot for its updates",
             Self::Exhaustion => "a node is running out of a resource",
+            Self::Crashes => "a service keeps crashing",
             Self::JobStuck => "a cron job doesn't end",
             Self::ContainerPaths => "a path of the container network is blocked",
             Self::NetworkOverlap => "two networks overlap",
@@ -290,6 +298,7 @@ impl Alarm {
             Self::ImageCheck => "image_check",
             Self::Reboot => "reboot",
             Self::Exhaustion => "exhaustion",
+            Self::Crashes => "crashes",
             Self::JobStuck => "job_stuck",
             Self::DockerTwin => "docker_twin",
             Self::AdoptionUnfinished => "adoption_unfinished",
@@ -325,10 +334,7 @@ impl Alarm {
     pub const fn advice(self) -> Advice {
         match self {
             Self::LogTrouble => LOG_TROUBLE,
-            Self::NoLeader => Advice::mend(
-                "containers keep running, but writes are refused",
-                "if this lasts more than a few seconds, run `mill doctor` and `journalctl -u mill` on the node",
-            ),
+            Self::NoLeader => NO_LEADER,
             Self::Halted => Advice::mend(
                 "a Raft log entry is damaged or from a newer version; the node doesn't participate in the cluster until this is fixed",
                 "install the version of Mill that the other nodes run; on a single node, the one that ran before",
@@ -382,6 +388,7 @@ impl Alarm {
             Self::ImageCheck => IMAGE_CHECK,
             Self::Reboot => crate::nodes::REBOOT_NEEDED,
             Self::Exhaustion => crate::nodes::EXHAUSTION,
+            Self::Crashes => crate::services::CRASHES,
             Self::JobStuck => crate::tasks::JOB_STUCK,
             Self::DockerTwin => crate::adoption::DOCKER_TWIN,
             Self::AdoptionUnfinished => crate::adoption::UNFINISHED,

@@ -20,6 +20,11 @@ impl Api {
     }
 }
 
+pub(crate) const CRASHES: Advice = Advice::mend(
+    "the service is restarted each time, and loses its requests and unsaved work; the warning clears after ten minutes of health",
+    "`mill why SERVICE` shows the cause, and `mill logs SERVICE --all` the logs; if it is out of memory, raise `memory`",
+);
+
 /// A service or task with what runs of it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Service {

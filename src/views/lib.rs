@@ -5,6 +5,7 @@ pub mod allocs;
 pub mod availability;
 pub mod backups;
 mod client_paths;
+mod crashes;
 pub mod data_risks;
 pub mod deploys;
 pub mod diff;

@@ -107,6 +107,7 @@ pub fn of_cluster(view: &View<'_>, now: Timestamp) -> Vec<Warning> {
     all.extend(crate::rehearsals::warnings(view.cluster));
     all.extend(crate::exposure::public_databases(view.cluster));
     all.extend(crate::missing_data::warnings(view.cluster));
+    all.extend(crate::crashes::warnings(view.cluster));
     all.extend(crate::stuck_jobs::warnings(view.cluster, now));
     all.extend(crate::adoptions::warnings(view.cluster));
     all.extend(crate::image_updates::warnings(view.cluster));

@@ -4,6 +4,7 @@ use mill_cli::Exit;
 use mill_drivers::gauges::{Gauge, Resource};
 
 use super::client::{Client, compose_nodes, only_node, run_test};
+use super::standbys::problem;
 use super::{pass, secs};
 
 #[test]
@@ -56,5 +57,26 @@ fn deploy_and_restart_on_a_full_disk_leave_the_database_running() {
         node.fakes.gauges.fill_disk(false);
         root.expect("up", Exit::Ok).await;
         assert_ne!(node.fakes.containers.running(), running);
+    });
+}
+
+#[test]
+fn service_that_crashes_after_each_healthy_start_is_a_problem_until_it_stays_up() {
+    run_test(async || {
+        let node = only_node().await;
+        let root = Client::on_node(&node);
+        root.write("compose.yaml", "services: {web: {image: registry.test/web:v1, restart: always}}");
+        root.expect("up", Exit::Ok).await;
+        for _ in 0..5 {
+            pass(secs(11)).await;
+            node.fakes.containers.end(node.fakes.containers.running().first().unwrap(), 1);
+        }
+        pass(secs(11)).await;
+        let found = problem(&node.api(), "crashes").await;
+        assert!(found.contains("notes/web: it has failed 5 times"), "{found}");
+
+        pass(secs(610)).await;
+        let status = root.expect("status", Exit::Ok).await;
+        assert!(!status.contains("crashing"), "{status}");
     });
 }
