@@ -49,7 +49,7 @@ pub struct Receiver {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ReceiverRequest {
-    /// By default that of the receiver with this address, or `webhook`, `slack` or `email` with a number.
+    /// By default that of the receiver with this address, or `webhook`, `slack`, `email` or `heartbeat` with a number.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<ReceiverName>,
     /// `https://…`, `http://…` or `mailto:…`.
@@ -57,6 +57,9 @@ pub struct ReceiverRequest {
     /// True if a webhook takes Slack's format. That of `hooks.slack.com` always does.
     #[serde(default)]
     pub is_slack: bool,
+    /// True if the URL gets a GET request every 30 seconds while the cluster has a leader, and no alerts.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_heartbeat: bool,
     /// Needed for `mailto:`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub smtp: Option<SmtpRequest>,

@@ -354,6 +354,9 @@ const AUTO_UPDATES: u32 = 28;
 /// The first level at which an automatic update has several tags, and nodes name their architectures.
 pub const PROJECT_UPDATES: u32 = 29;
 
+/// The first level at which a receiver can be a heartbeat. A leader below it couldn't read the address.
+pub const HEARTBEATS: u32 = 29;
+
 /// Levels before this one have no cluster any more: what they know isn't told apart from it.
 const OLDEST: u32 = 2;
 

@@ -25,7 +25,8 @@ impl Scene {
         let town = town.form().await;
         for url in ["https://hooks.test/a", "https://hooks.slack.com/b", "https://hooks.test/a"] {
             let url = Value::new(SecretBox::new(url.into()));
-            let request = ReceiverRequest { name: None, url, is_slack: false, smtp: None };
+            let request =
+                ReceiverRequest { name: None, url, is_slack: false, is_heartbeat: false, smtp: None };
             town.machines[1].api().call(ADD, &(), &request).await.unwrap();
         }
         assert_eq!(town.machines[1].api().call(LIST, &(), &()).await.unwrap().len(), 2);
@@ -152,4 +153,25 @@ async fn message_that_is_always_refused_does_not_block_later_ones() {
     scene.town.machines[1].disappear().await;
     let heard = scene.heard("webhook").await;
     assert!(heard.contains(&later), "{heard:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn heartbeat_comes_once_in_each_interval_while_there_is_a_leader() {
+    let mut scene = Scene::new(64).await;
+    let url = Value::new(SecretBox::new("https://checks.test/ping".into()));
+    let request = ReceiverRequest { name: None, url, is_slack: false, is_heartbeat: true, smtp: None };
+    scene.town.machines[0].api().call(ADD, &(), &request).await.unwrap();
+    let beats = async |scene: &Scene| {
+        pass(secs(60)).await;
+        scene.receivers.take("heartbeat");
+        pass(secs(300)).await;
+        scene.receivers.take("heartbeat").len()
+    };
+    assert!((9..=11).contains(&beats(&scene).await));
+
+    let leader = scene.town.leader().await;
+    scene.town.machines[leader].disappear().await;
+    assert!((7..=11).contains(&beats(&scene).await));
+    scene.town.machines[(leader + 1) % 3].disappear().await;
+    assert_eq!(beats(&scene).await, 0);
 }

@@ -8,7 +8,7 @@ use mill_api::secrets::Value;
 use mill_api::{ApiError, Code};
 use mill_drivers::error_chain;
 use mill_drivers::notify::{Destination, MailServer};
-use mill_fsm::level::MONITORING;
+use mill_fsm::level::{HEARTBEATS, MONITORING};
 use mill_fsm::notify::{self as stored, Delivery, NotifyCommand};
 use mill_fsm::{Cluster, Rejected};
 use mill_model::SecretBox;
@@ -32,8 +32,9 @@ async fn list(Call { cluster, .. }: Call) -> Answer<Vec<Receiver>> {
 }
 
 async fn add(Call { server, caller, cluster, .. }: Call, request: ReceiverRequest) -> Answer<Receiver> {
-    if cluster.level < MONITORING {
-        return Err(not_proposed(ProposeError::Level { needs: MONITORING, level: cluster.level }));
+    let needs = if request.is_heartbeat { HEARTBEATS } else { MONITORING };
+    if cluster.level < needs {
+        return Err(not_proposed(ProposeError::Level { needs, level: cluster.level }));
     }
     let destination = read(&request)?;
     let name = request.name.map_or_else(|| default_name(&server, &cluster, &destination), Ok)?;
@@ -88,7 +89,7 @@ fn show(name: &ReceiverName, receiver: &stored::Receiver) -> Receiver {
     }
 }
 
-fn read(ReceiverRequest { url, is_slack, smtp, .. }: &ReceiverRequest) -> Answer<Destination> {
+fn read(ReceiverRequest { url, is_slack, is_heartbeat, smtp, .. }: &ReceiverRequest) -> Answer<Destination> {
     let wrong = |why: String| {
         ApiError::new(Code::BadRequest, "the receiver can't be used")
             .because(why)
@@ -100,8 +101,12 @@ fn read(ReceiverRequest { url, is_slack, smtp, .. }: &ReceiverRequest) -> Answer
         from: from.clone(),
         login: user.clone().map(|user| (user, password.as_ref().map(text).unwrap_or_default())),
     });
-    let destination =
-        Destination::parse(&text(url), *is_slack, smtp).map_err(|error| wrong(error.to_string()))?;
+    let destination = if *is_heartbeat {
+        Destination::heartbeat(&text(url))
+    } else {
+        Destination::parse(&text(url), *is_slack, smtp)
+    };
+    let destination = destination.map_err(|error| wrong(error.to_string()))?;
     match serde_json::to_vec(&destination).is_ok_and(|all| all.len() <= PATH_BYTES_MAX) {
         true => Ok(destination),
         false => Err(wrong(format!("address and login have more than {PATH_BYTES_MAX} bytes"))),

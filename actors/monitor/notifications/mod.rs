@@ -3,14 +3,18 @@
 //! # Why
 //! The leader sends them. A cluster without a leader needs them most, so then the first node that is up does. It can't write, and
 //! keeps its deliveries in memory until it can.
+//!
+//! Only a leader sends heartbeats. So they also stop when the cluster runs, but can't recover from another failure.
 
 mod delivery;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::join_all;
 use mill_control::notify::{News, ProblemWatch};
+use mill_drivers::notify::Destination;
 use mill_fsm::Cluster;
 use mill_fsm::notify::{Delivery, NotifyCommand, ProblemMap, Receiver};
 use mill_model::limits::LEADERLESS_LOOKS;
@@ -25,12 +29,16 @@ use super::observer::Observer;
 use super::problems;
 use crate::kit::{Job, JobError, JobResult};
 
+/// Two heartbeats fit into the shortest period of Healthchecks, and into the default of Uptime Kuma: one minute.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(30);
+
 pub(super) struct Sender {
     observer: Arc<Observer>,
     watch: ProblemWatch,
     leaderless_looks: u32,
     /// Deliveries that the state doesn't have yet.
     unrecorded: BTreeMap<ReceiverName, Delivery>,
+    /// The earliest time for the next attempt after a failure, or for the next heartbeat.
     retry_at: BTreeMap<ReceiverName, Instant>,
 }
 
@@ -69,8 +77,14 @@ impl Sender {
         let mut outcome = Ok(format!("problems: {}", found.problems.len()));
         self.watch.observe(found.problems, found.silent_nodes);
         self.retry_at.retain(|_, at| *at > Instant::now());
+        let is_heartbeat = |(_, receiver): &(_, &Receiver)| {
+            matches!(open_receiver(&self.observer, receiver), Ok(Destination::Heartbeat { .. }))
+        };
+        let (heartbeats, others): (Vec<_>, Vec<_>) = cluster.receivers.iter().partition(is_heartbeat);
+        self.send_heartbeats(heartbeats).await;
+
         let observer = &self.observer;
-        let due = cluster.receivers.iter().filter_map(|(name, it)| Some((name, it, self.news(name, it)?)));
+        let due = others.into_iter().filter_map(|(name, it)| Some((name, it, self.news(name, it)?)));
         let sent = due.map(|(name, receiver, news)| async move {
             (name, deliver(observer, receiver, Some(&news)).await, news)
         });
@@ -98,6 +112,22 @@ impl Sender {
             }
         }
         outcome
+    }
+
+    async fn send_heartbeats(&mut self, mut receivers: Vec<(&ReceiverName, &Receiver)>) {
+        let is_leading = self.observer.published.role.borrow().is_leading;
+        receivers.retain(|(name, _)| is_leading && !self.retry_at.contains_key(*name));
+        // The next look comes a moment before the interval is over.
+        let next = Instant::now() + HEARTBEAT_INTERVAL.saturating_sub(self.observer.timings.notify_look / 2);
+        let results =
+            join_all(receivers.iter().map(|(_, receiver)| deliver(&self.observer, receiver, None))).await;
+        for ((name, receiver), result) in receivers.into_iter().zip(results) {
+            let delivery = self.unrecorded.entry(name.clone()).or_default();
+            delivery.trouble = result.err().map(|failure| failure.reason);
+            // It may have been a receiver of alerts before.
+            delivery.over = receiver.announced.keys().cloned().collect();
+            self.retry_at.insert(name.clone(), next);
+        }
     }
 
     fn has_turn(&mut self, cluster: &Cluster) -> bool {

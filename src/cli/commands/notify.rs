@@ -56,6 +56,10 @@ struct AddArgs {
     #[arg(long, conflicts_with = "smtp")]
     slack: bool,
 
+    /// Request the URL every 30 seconds instead of sending alerts, so that Healthchecks or Uptime Kuma notices when the cluster is down
+    #[arg(long, conflicts_with_all = ["smtp", "slack"])]
+    heartbeat: bool,
+
     /// Mail server: `smtp://HOST[:587]` with STARTTLS, or `smtps://HOST[:465]`
     #[arg(long, value_name = "URL")]
     smtp: Option<String>,
@@ -139,6 +143,7 @@ fn request(ui: &mut Ui<'_>, args: &AddArgs) -> Result<ReceiverRequest, CliError>
         name: args.name.clone(),
         url: value(url),
         is_slack: args.slack,
+        is_heartbeat: args.heartbeat,
         smtp: args.smtp.clone().map(smtp),
     })
 }

@@ -11,9 +11,20 @@ use thiserror::Error;
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub enum Destination {
-    Webhook { url: String },
-    Slack { url: String },
-    Email { to: String, smtp: MailServer },
+    Webhook {
+        url: String,
+    },
+    Slack {
+        url: String,
+    },
+    /// Gets a request at intervals in place of messages, and raises its own alarm when those stop.
+    Heartbeat {
+        url: String,
+    },
+    Email {
+        to: String,
+        smtp: MailServer,
+    },
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,6 +41,8 @@ pub struct MailServer {
 pub enum DestinationError {
     #[error("an address begins with `https://`, `http://` or `mailto:`")]
     Url,
+    #[error("the address of a heartbeat begins with `https://` or `http://`")]
+    Heartbeat,
     #[error("invalid e-mail address `{0}`")]
     Mailbox(String),
     #[error("`mailto:` needs a mail server (`--smtp`), and other addresses take none")]
@@ -67,10 +80,16 @@ impl Destination {
         }
     }
 
+    pub fn heartbeat(url: &str) -> Result<Self, DestinationError> {
+        let parsed = Url::parse(url.trim()).ok().filter(|url| matches!(url.scheme(), "https" | "http"));
+        Ok(Self::Heartbeat { url: parsed.ok_or(DestinationError::Heartbeat)?.into() })
+    }
+
     pub const fn kind(&self) -> &'static str {
         match self {
             Self::Webhook { .. } => "webhook",
             Self::Slack { .. } => "slack",
+            Self::Heartbeat { .. } => "heartbeat",
             Self::Email { .. } => "email",
         }
     }
@@ -81,6 +100,7 @@ impl Destination {
         match self {
             Self::Webhook { url } => format!("webhook at {}", origin(url)),
             Self::Slack { url } => format!("Slack at {}", origin(url)),
+            Self::Heartbeat { url } => format!("heartbeat at {}", origin(url)),
             Self::Email { to, smtp } => format!("e-mail to {to} by {}", smtp.url),
         }
     }

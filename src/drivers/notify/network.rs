@@ -8,8 +8,8 @@ use lettre::transport::smtp::client::{Tls, TlsParameters};
 use lettre::transport::smtp::extension::ClientId;
 use lettre::{AsyncSmtpTransport, AsyncTransport as _, Tokio1Executor};
 use mill_model::Timings;
-use reqwest::Client;
 use reqwest::header::HeaderMap;
+use reqwest::{Client, RequestBuilder};
 use serde_json::{Value, json};
 
 use super::destination::{Encryption, mailbox, mailboxes};
@@ -37,6 +37,8 @@ impl Notifier for NetworkNotifier {
                 Destination::Slack { url } => {
                     post(url, HeaderMap::new(), &json!({ "text": escape_for_slack(&message.text) })).await
                 }
+                // Healthchecks takes any method, but Uptime Kuma 1 only GET.
+                Destination::Heartbeat { url } => request(url, |client| client.get(url)).await,
                 Destination::Email { to, smtp } => mail(to, smtp, message).await,
             }
         };
@@ -51,6 +53,10 @@ fn escape_for_slack(text: &str) -> String {
 }
 
 async fn post(url: &str, headers: HeaderMap, body: &Value) -> Result<(), NotifyError> {
+    request(url, |client| client.post(url).headers(headers).json(body)).await
+}
+
+async fn request(url: &str, build: impl FnOnce(Client) -> RequestBuilder) -> Result<(), NotifyError> {
     let client = Client::builder()
         .user_agent(concat!("mill/", env!("CARGO_PKG_VERSION")))
         // A redirected POST becomes a GET, which would succeed without the message.
@@ -59,15 +65,7 @@ async fn post(url: &str, headers: HeaderMap, body: &Value) -> Result<(), NotifyE
     // A proxy would read the secret in the path.
     let client = if url.starts_with("https:") { client } else { client.no_proxy() };
     let unreachable = |error: reqwest::Error| NotifyError::Unreachable(error.without_url());
-    let answer = client
-        .build()
-        .map_err(unreachable)?
-        .post(url)
-        .headers(headers)
-        .json(body)
-        .send()
-        .await
-        .map_err(unreachable)?;
+    let answer = build(client.build().map_err(unreachable)?).send().await.map_err(unreachable)?;
     if answer.status().is_success() { Ok(()) } else { Err(NotifyError::Refused(answer.status())) }
 }
 

@@ -23,7 +23,7 @@ fn server(url: &str) -> MailServer {
 /// Answers one request with this status, and returns the request.
 async fn webhook(listener: &TcpListener, status: &str) -> String {
     let (mut stream, mut request) = (listener.accept().await.unwrap().0, vec![]);
-    while !request.ends_with(b"}") {
+    while !(request.ends_with(b"}") || request.starts_with(b"GET") && request.ends_with(b"\r\n\r\n")) {
         assert_ne!(stream.read_buf(&mut request).await.unwrap(), 0);
     }
     stream
@@ -160,4 +160,15 @@ fn stored_addresses_of_level_17_are_read() {
             "{stored}"
         );
     }
+}
+
+#[tokio::test]
+async fn heartbeat_is_a_get_with_the_query_of_its_url() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}/api/push/s3cret?status=up", listener.local_addr().unwrap());
+    let heartbeat = Destination::heartbeat(&url).unwrap();
+    let (sent, request) = tokio::join!(send(&heartbeat), webhook(&listener, "200 OK"));
+    sent.unwrap();
+    assert!(request.starts_with("GET /api/push/s3cret?status=up "), "{request}");
+    assert!(!heartbeat.description().contains("s3cret"));
 }
