@@ -25,13 +25,15 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 #[cfg(any(test, feature = "fakes"))]
 pub use fake::{FakeDatagrams, FakeNet, FakeNetwork, FakeStream};
+pub use send_queue::unacknowledged;
 pub use tls::TlsNet;
 pub(crate) use tls::{names, names_address};
-pub use watched::{Stall, WatchedStream};
+pub use watched::WatchedStream;
 
 #[cfg(any(test, feature = "fakes"))]
 mod fake;
 mod pins;
+mod send_queue;
 mod tls;
 mod udp;
 mod watched;

@@ -12,23 +12,19 @@ use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
 /// The time for which a client may take nothing of what it is owed.
 #[derive(Debug)]
-pub struct Stall {
+struct Stall {
     allowed: Duration,
     /// Running while the client takes nothing.
     running: Option<Pin<Box<Sleep>>>,
 }
 
 impl Stall {
-    pub fn new(allowed: Duration) -> Self {
+    fn new(allowed: Duration) -> Self {
         Self { allowed, running: None }
     }
 
     /// Turns a write that doesn't get on into an error once it has taken too long.
-    pub fn or_cut<T>(
-        &mut self,
-        context: &mut Context<'_>,
-        written: Poll<io::Result<T>>,
-    ) -> Poll<io::Result<T>> {
+    fn or_cut<T>(&mut self, context: &mut Context<'_>, written: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if written.is_ready() {
             self.running = None;
             return written;

@@ -15,6 +15,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::task::TaskTracker;
 use tracing::{debug, warn};
 
+use super::delivery::Transport;
 use super::origin::Origin;
 use super::places::Use;
 use super::proxy::Proxy;
@@ -183,7 +184,7 @@ impl Serving {
     }
 
     /// Leaves a connection to the proxy.
-    async fn pass<S: 'static>(&self, stream: S, chosen: Option<ALPN>, visitor: Arc<Visitor>)
+    async fn pass<S: Transport + 'static>(&self, stream: S, chosen: Option<ALPN>, visitor: Arc<Visitor>)
     where
         VisitorStream<S>: IO,
     {

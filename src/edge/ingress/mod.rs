@@ -15,6 +15,7 @@ mod certificates;
 mod compression;
 mod connection;
 mod counts;
+mod delivery;
 mod forward_auth;
 mod gate;
 mod headers;

@@ -2,14 +2,13 @@
 
 use std::net::SocketAddrV4;
 use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{CONTENT_LENGTH, EXPECT, TRANSFER_ENCODING};
 use http::{Method, StatusCode, Version};
 use mill_model::limits::{INGRESS_STREAMS_PER_CONNECTION_MAX, SEEN_CHARS_MAX};
 use mill_model::text::cut;
-use mill_model::traffic::RequestSpan;
 use pingora_core::modules::http::HttpModules;
 use pingora_core::protocols::TcpKeepalive;
 use pingora_core::upstreams::peer::HttpPeer;
@@ -381,11 +380,16 @@ impl ProxyHttp for Proxy {
 
     fn response_body_filter(
         &self,
-        _: &mut Session,
+        session: &mut Session,
         body: &mut Option<Bytes>,
         is_end: bool,
         visit: &mut Visit,
     ) -> Result<Option<Duration>> {
+        if session.get_write_timeout().is_some() {
+            let sent = session.body_bytes_sent() as u64;
+            let limit = Visitor::of(session).map(|visitor| visitor.patience(&self.0.timings).after(sent));
+            session.set_write_timeout(limit);
+        }
         if let Some(compression) = &mut visit.compression {
             let part = compression.compress(body.as_deref().unwrap_or_default(), is_end);
             let part = part.or_err(ErrorType::InternalError, "a response can't be compressed")?;
@@ -396,7 +400,7 @@ impl ProxyHttp for Proxy {
     }
 
     async fn logging(&self, session: &mut Session, _: Option<&Error>, visit: &mut Visit) {
-        span(session, visit).into_iter().for_each(|span| self.0.spans.add(span));
+        visit.span_of(session).into_iter().for_each(|span| self.0.spans.add(span));
         let Some(path) = visit.path.as_ref().filter(|path| path.route.rules.access_log) else { return };
         let Some(left_out) = self.0.access_log.take() else { return };
         let request = session.req_header();
@@ -455,27 +459,6 @@ impl ProxyHttp for Proxy {
     fn suppress_proxy_warn_log(&self, _: &Session, _: &Visit, _: &Error, _: ProxyWarnLogContext) -> bool {
         true
     }
-}
-
-/// The span of a traced request that has ended.
-fn span(session: &Session, visit: &Visit) -> Option<RequestSpan> {
-    let (context, path, request) = (visit.span?, visit.path.as_ref()?, session.req_header());
-    let (origin, now) = (visit.origin(Visitor::of(session)?), UNIX_EPOCH.elapsed().ok()?);
-    Some(RequestSpan {
-        trace: context.trace.to_be_bytes(),
-        id: context.id.to_be_bytes(),
-        parent: context.parent.map(u64::to_be_bytes),
-        times: (now.saturating_sub(visit.begun?.elapsed()), now),
-        service: path.service.clone(),
-        route: path.route.path.clone(),
-        method: cut(request.method.to_string(), SEEN_CHARS_MAX),
-        scheme: origin.scheme.as_str().to_owned(),
-        host: cut(headers::host(request).unwrap_or_default(), SEEN_CHARS_MAX),
-        path: cut(request.uri.path().to_owned(), SEEN_CHARS_MAX),
-        client: origin.address,
-        status: session.response_written().map(|response| response.status.as_u16()),
-        request_id: visit.id_text().to_owned(),
-    })
 }
 
 /// Returns true if a response is a program's own answer to an ACME challenge. The status doesn't tell, since single-page

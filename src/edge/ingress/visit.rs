@@ -2,16 +2,21 @@
 
 use std::net::SocketAddrV4;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Instant, UNIX_EPOCH};
 
 use http::HeaderValue;
 use mill_model::ingress::IngressPath;
+use mill_model::limits::SEEN_CHARS_MAX;
 use mill_model::route::RouteRules;
+use mill_model::text::cut;
+use mill_model::traffic::RequestSpan;
+use pingora_proxy::Session;
 
 use super::answers::Refusal;
 use super::attempts::Attempts;
 use super::compression::Compression;
 use super::forward_auth::AuthResponse;
+use super::headers;
 use super::origin::Origin;
 use super::replicas::Lease;
 use super::shared_port::PortRequest;
@@ -87,6 +92,27 @@ impl Visit {
 
     pub(super) fn rules(&self) -> Option<&RouteRules> {
         self.path.as_ref().map(|path| &path.route.rules)
+    }
+
+    /// The span of a traced request that has ended.
+    pub(super) fn span_of(&self, session: &Session) -> Option<RequestSpan> {
+        let (context, path, request) = (self.span?, self.path.as_ref()?, session.req_header());
+        let (origin, now) = (self.origin(Visitor::of(session)?), UNIX_EPOCH.elapsed().ok()?);
+        Some(RequestSpan {
+            trace: context.trace.to_be_bytes(),
+            id: context.id.to_be_bytes(),
+            parent: context.parent.map(u64::to_be_bytes),
+            times: (now.saturating_sub(self.begun?.elapsed()), now),
+            service: path.service.clone(),
+            route: path.route.path.clone(),
+            method: cut(request.method.to_string(), SEEN_CHARS_MAX),
+            scheme: origin.scheme.as_str().to_owned(),
+            host: cut(headers::host(request).unwrap_or_default(), SEEN_CHARS_MAX),
+            path: cut(request.uri.path().to_owned(), SEEN_CHARS_MAX),
+            client: origin.address,
+            status: session.response_written().map(|response| response.status.as_u16()),
+            request_id: self.id_text().to_owned(),
+        })
     }
 
     pub(super) fn id_text(&self) -> &str {

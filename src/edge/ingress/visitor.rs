@@ -9,7 +9,6 @@ use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll, ready};
 
 use http::StatusCode;
-use mill_drivers::net::Stall;
 use mill_model::Timings;
 use mill_model::limits::INGRESS_HEAD_BYTES_MAX;
 use pingora_core::protocols::raw_connect::ProxyDigest;
@@ -24,6 +23,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt, ReadBuf
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::Scheme;
+use super::delivery::{Delivery, Patience, Transport};
 use super::origin::Origin;
 use super::places::{Place, Use};
 use super::request_line::RequestLine;
@@ -91,6 +91,10 @@ impl Visitor {
     /// Has the connection end once it is unused.
     pub(super) fn part(&self) {
         self.is_parting.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn patience<'a>(&self, timings: &'a Timings) -> Patience<'a> {
+        Patience { timings, is_scarce: self.place.client.places().are_scarce() }
     }
 
     fn has_spoken(&self) -> bool {
@@ -164,10 +168,10 @@ pub(super) struct VisitorStream<S> {
     watch: Pin<Box<Sleep>>,
     /// True once `watch` is set for a connection that has to end.
     is_parting: bool,
-    stall: Stall,
+    delivery: Delivery,
 }
 
-impl<S> VisitorStream<S> {
+impl<S: Transport> VisitorStream<S> {
     /// `chosen`: the protocol that the visitor chose by TLS.
     pub(super) fn new(
         stream: S,
@@ -193,7 +197,7 @@ impl<S> VisitorStream<S> {
             head_begun: now,
             watch: Box::pin(sleep(timings.api_head_deadline)),
             is_parting: false,
-            stall: Stall::new(timings.api_stalled_after),
+            delivery: Delivery::default(),
         })
     }
 
@@ -227,11 +231,25 @@ impl<S> VisitorStream<S> {
             let look =
                 now + if self.is_parting { timings.visitor_parting } else { timings.api_head_deadline };
             match self.ends_at() {
-                Some(end) if end <= now => return Poll::Ready(Err(io::ErrorKind::TimedOut.into())),
+                Some(end) if end <= now => {
+                    if !self.delivery.is_in_progress(self.stream.socket(), &self.visitor.patience(timings)) {
+                        return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+                    }
+                    self.watch.as_mut().reset(look);
+                }
                 end => self.watch.as_mut().reset(end.map_or(look, |end| end.min(look))),
             }
         }
         Poll::Pending
+    }
+
+    /// Fails a blocked write once the visitor has taken nothing for too long.
+    fn or_stalled<T>(
+        &mut self,
+        context: &mut Context<'_>,
+        written: Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
+        self.delivery.or_cut(context, written, self.stream.socket(), &self.visitor.patience(&self.timings))
     }
 
     /// Takes note of bytes that came, and returns their replacement if they need one. Fails if a request's head is too long.
@@ -254,7 +272,7 @@ impl<S> VisitorStream<S> {
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for VisitorStream<S> {
+impl<S: Transport + AsyncRead + AsyncWrite + Unpin> AsyncRead for VisitorStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -283,12 +301,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for VisitorStream<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> VisitorStream<S> {
+impl<S: Transport + AsyncWrite + Unpin> VisitorStream<S> {
     fn poll_send(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         while !self.unsent.is_empty() {
             let written = Pin::new(&mut self.stream).poll_write(context, &self.unsent);
-            let written = ready!(self.stall.or_cut(context, written))?;
+            let written = ready!(self.or_stalled(context, written))?;
             self.active = Instant::now();
+            self.delivery.count(written);
             match written {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                 all if all == self.unsent.len() => self.unsent = vec![],
@@ -299,7 +318,7 @@ impl<S: AsyncWrite + Unpin> VisitorStream<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for VisitorStream<S> {
+impl<S: Transport + AsyncWrite + Unpin> AsyncWrite for VisitorStream<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -312,24 +331,27 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for VisitorStream<S> {
         ready!(self.poll_send(context))?;
         let written = Pin::new(&mut self.stream).poll_write(context, bytes);
         self.active = Instant::now();
-        self.stall.or_cut(context, written)
+        self.or_stalled(context, written).map_ok(|count| {
+            self.delivery.count(count);
+            count
+        })
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_send(context))?;
         let flushed = Pin::new(&mut self.stream).poll_flush(context);
-        self.stall.or_cut(context, flushed)
+        self.or_stalled(context, flushed)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_send(context))?;
         let shut = Pin::new(&mut self.stream).poll_shutdown(context);
-        self.stall.or_cut(context, shut)
+        self.or_stalled(context, shut)
     }
 }
 
 #[tonic::async_trait]
-impl<S: AsyncRead + AsyncWrite + Unpin + Send> Peek for VisitorStream<S> {
+impl<S: Transport + AsyncRead + AsyncWrite + Unpin + Send> Peek for VisitorStream<S> {
     /// Pingora looks for HTTP/2's first bytes. Only a visitor who sends them is waited for.
     async fn try_peek(&mut self, wanted: &mut [u8]) -> io::Result<bool> {
         let mut seen = vec![];
@@ -347,7 +369,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> Peek for VisitorStream<S> {
 }
 
 #[tonic::async_trait]
-impl<S: AsyncWrite + Unpin + Send> Shutdown for VisitorStream<S> {
+impl<S: Transport + AsyncWrite + Unpin + Send> Shutdown for VisitorStream<S> {
     async fn shutdown(&mut self) {
         // The visitor may have left already.
         let _ = AsyncWriteExt::shutdown(self).await;

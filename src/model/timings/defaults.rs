@@ -102,6 +102,7 @@ impl Default for Timings {
             dns_idle: secs(10),
             dns_retry: secs(1),
             visitor_idle: secs(75),
+            visitor_pause_max: secs(360),
             visitor_upload_stalled: secs(60),
             visitor_parting: secs(1),
             visitors_answered_deadline: secs(5),

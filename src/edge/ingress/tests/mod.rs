@@ -6,6 +6,7 @@ mod odd_peers;
 mod proxies;
 mod published;
 mod rules;
+mod slow_peers;
 mod succession;
 
 use std::collections::BTreeSet;

@@ -175,7 +175,11 @@ async fn download_that_an_http2_visitor_does_not_take_ends() {
         stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
         while stream.write_all(&[0; 4096]).await.is_ok() {}
     });
-    let node = Node::with(Timings { api_stalled_after: Duration::from_millis(200), ..Timings::default() });
+    let node = Node::with(Timings {
+        api_stalled_after: Duration::from_millis(200),
+        visitor_pause_max: Duration::ZERO,
+        ..Timings::default()
+    });
     let replica = Replica { address, serving };
     node.serve(&[("shop.test", "/", &[&replica])]).await;
     let stream = hyper_util::rt::TokioIo::new(node.connect(Scheme::Http).await);

@@ -1,0 +1,96 @@
+//! Tests clients and replicas that are slow, but make progress.
+
+use bytes::Bytes;
+use http_body_util::{BodyExt as _, Full};
+use hyper::client::conn::http2::{SendRequest, handshake};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use tokio::time::sleep;
+
+use super::*;
+
+/// Stands for each timeout of the ingress.
+const BRIEF: Duration = Duration::from_millis(600);
+
+/// More than the buffers of both sockets take.
+const LARGE: usize = 32 << 20;
+
+const GET: &[u8] = b"GET / HTTP/1.1\r\nHost: shop.test\r\n\r\n";
+
+/// Starts a replica that runs `respond` for each connection, after the head of its first request.
+async fn replica<F>(respond: impl Fn(BufReader<TcpStream>, String) -> F + Send + 'static) -> Replica
+where
+    F: Future<Output = ()> + Send + 'static,
+{
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let SocketAddr::V4(address) = listener.local_addr().unwrap() else { panic!("it is IPv4") };
+    let serving = tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            let mut stream = BufReader::new(stream);
+            let mut head = String::new();
+            while stream.read_line(&mut head).await.unwrap() > 2 {}
+            tokio::spawn(respond(stream, head));
+        }
+    });
+    Replica { address, serving }
+}
+
+/// Serves one large response, and returns a channel that closes when the replica has stopped sending.
+async fn download(pause_max: Duration) -> (Node, Replica, tokio::sync::mpsc::Receiver<bool>) {
+    let (report, results) = tokio::sync::mpsc::channel(4);
+    let web = replica(move |mut stream, _| {
+        let report = report.clone();
+        async move {
+            let head = format!("HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: {LARGE}\r\n\r\n");
+            let sent = stream.write_all(&[head.into_bytes(), vec![0; LARGE]].concat()).await;
+            report.send(sent.is_ok()).await.unwrap();
+        }
+    })
+    .await;
+    let node =
+        Node::with(Timings { api_stalled_after: BRIEF, visitor_pause_max: pause_max, ..Timings::default() });
+    node.serve(&[("shop.test", "/", &[&web])]).await;
+    (node, web, results)
+}
+
+async fn http2(node: &Node) -> SendRequest<Full<Bytes>> {
+    let stream = TokioIo::new(node.connect(Scheme::Http).await);
+    let (requests, connection) = handshake(TokioExecutor::new(), stream).await.unwrap();
+    tokio::spawn(connection);
+    requests
+}
+
+#[tokio::test]
+async fn acknowledged_bytes_keep_a_download_alive_and_silence_ends_it() {
+    let (node, _web, mut results) = download(Duration::ZERO).await;
+    // A small buffer reopens its window in small steps.
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.set_recv_buffer_size(8 << 10).unwrap();
+    let mut stream = socket.connect((Ipv4Addr::LOCALHOST, node.ports[&Scheme::Http]).into()).await.unwrap();
+    stream.write_all(GET).await.unwrap();
+    for _ in 0..60 {
+        stream.read_exact(&mut [0; 4096]).await.unwrap();
+        sleep(BRIEF / 20).await;
+    }
+    assert!(results.is_empty());
+    assert_eq!(results.recv().await, Some(false));
+}
+
+#[tokio::test]
+async fn client_that_has_filled_its_buffer_may_pause() {
+    let (node, _web, mut results) = download(Duration::from_secs(60)).await;
+    let plain = async {
+        let mut stream = node.connect(Scheme::Http).await;
+        stream.write_all(GET).await.unwrap();
+        stream.read_exact(&mut vec![0; 1 << 20]).await.unwrap();
+        sleep(BRIEF * 3).await;
+        stream.read_exact(&mut vec![0; LARGE - (1 << 20)]).await.unwrap();
+    };
+    let multiplexed = async {
+        let request = http::Request::get("http://shop.test/").body(Full::default()).unwrap();
+        let response = http2(&node).await.send_request(request).await.unwrap();
+        sleep(BRIEF * 3).await;
+        assert_eq!(response.collect().await.unwrap().to_bytes().len(), LARGE);
+    };
+    tokio::join!(plain, multiplexed);
+    assert_eq!([results.recv().await, results.recv().await], [Some(true); 2]);
+}
