@@ -15,6 +15,7 @@ mod certificates;
 mod compression;
 mod connection;
 mod counts;
+mod data_frames;
 mod delivery;
 mod forward_auth;
 mod gate;

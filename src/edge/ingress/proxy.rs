@@ -327,10 +327,12 @@ impl ProxyHttp for Proxy {
         is_end: bool,
         visit: &mut Visit,
     ) -> Result<()> {
+        let length = body.as_ref().map_or(0, |body| body.len() as u64);
+        visit.request.iter().for_each(|request| request.count_forwarded(length));
         // The messages of a WebSocket come this way, too.
         if let Some(most) = visit.rules().and_then(|rules| rules.max_body).filter(|_| !session.was_upgraded())
         {
-            visit.uploaded += body.as_ref().map_or(0, |body| body.len() as u64);
+            visit.uploaded += length;
             if visit.uploaded > most.0 {
                 visit.failure = Some(Refusal::TooLarge);
                 return Error::e_explain(ErrorType::HTTPStatus(413), "the body is too large");

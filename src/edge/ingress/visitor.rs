@@ -4,7 +4,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll, ready};
 
@@ -23,13 +23,14 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt, ReadBuf
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::Scheme;
+use super::data_frames::DataFrames;
 use super::delivery::{Delivery, Patience, Transport};
 use super::origin::Origin;
 use super::places::{Place, Use};
 use super::request_line::RequestLine;
 
 /// First bytes of HTTP/2 on a connection without TLS (RFC 9113 §3.4).
-const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+pub(super) const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 const HEAD_TOO_LONG: &[u8] =
     b"HTTP/1.1 431 Request Header Fields Too Large\r\nContent-Length: 0\r\nConnection: close\r\n\r\n";
@@ -61,6 +62,8 @@ pub(super) struct Visitor {
     open: AtomicUsize,
     /// Those of them whose body is still on its way.
     uploads: AtomicUsize,
+    /// Bytes of request bodies that have gone on to replicas.
+    forwarded: AtomicU64,
 }
 
 /// The addresses of a connection.
@@ -85,6 +88,7 @@ impl Visitor {
             head_bytes,
             open,
             uploads,
+            forwarded: AtomicU64::new(0),
         }
     }
 
@@ -130,6 +134,10 @@ impl OpenRequest {
         Some(Self { visitor: Arc::clone(visitor), is_uploading, _place: place })
     }
 
+    pub(super) fn count_forwarded(&self, bytes: u64) {
+        self.visitor.forwarded.fetch_add(bytes, Ordering::Relaxed);
+    }
+
     /// Remembers that the whole body has come.
     pub(super) fn end_upload(&mut self) {
         if std::mem::take(&mut self.is_uploading) {
@@ -160,6 +168,7 @@ pub(super) struct VisitorStream<S> {
     /// Bytes that wait for more, or for the end of the answer.
     unsent: Vec<u8>,
     is_http2: bool,
+    frames: DataFrames,
     /// The last time at which bytes went either way.
     active: Instant,
     /// The time at which the next request's head began.
@@ -186,6 +195,7 @@ impl<S: Transport> VisitorStream<S> {
         Ok(Self {
             stream,
             is_http2: chosen == Some(ALPN::H2),
+            frames: DataFrames::new(),
             chosen,
             visitor,
             digest: Arc::new(digest),
@@ -207,7 +217,9 @@ impl<S: Transport> VisitorStream<S> {
         let open = visitor.open.load(Ordering::Relaxed);
         if open > 0 {
             let all_upload = visitor.uploads.load(Ordering::Relaxed) == open;
-            return all_upload.then(|| self.active + timings.visitor_upload_stalled);
+            let waits_for_replica = self.frames.received > visitor.forwarded.load(Ordering::Relaxed)
+                && !visitor.place.client.places().are_scarce();
+            return (all_upload && !waits_for_replica).then(|| self.active + timings.visitor_upload_stalled);
         }
         Some(match visitor.head_bytes.load(Ordering::Relaxed) {
             0 if self.is_parting && self.unsent.is_empty() => self.active + timings.visitor_parting,
@@ -256,6 +268,9 @@ impl<S: Transport> VisitorStream<S> {
     fn hear(&mut self, bytes: &[u8]) -> io::Result<Option<Vec<u8>>> {
         let count = bytes.len();
         self.active = Instant::now();
+        if self.is_http2 {
+            self.frames.scan(bytes);
+        }
         if self.is_http2 || self.visitor.open.load(Ordering::Relaxed) > 0 {
             return Ok(None);
         }
@@ -363,6 +378,10 @@ impl<S: Transport + AsyncRead + AsyncWrite + Unpin + Send> Peek for VisitorStrea
         wanted.iter_mut().zip(&seen).for_each(|(wanted, seen)| *wanted = *seen);
         self.is_http2 = seen.starts_with(HTTP2_PREFACE);
         seen.append(&mut self.peeked);
+        if self.is_http2 {
+            self.frames = DataFrames::new();
+            self.frames.scan(&seen);
+        }
         self.peeked = seen;
         Ok(true)
     }

@@ -275,7 +275,8 @@ fn proxy(worker: &Arc<Worker>) -> Arc<HttpProxy<Proxy>> {
     http2
         // An upload over a line of 100 ms gets on with 10 MB/s.
         .initial_window_size(HTTP2_WINDOW)
-        .initial_connection_window_size(HTTP2_WINDOW)
+        // An upload that its replica lets wait must not use up the window of the others. The limit of requests bounds the memory.
+        .initial_connection_window_size(HTTP2_WINDOW * INGRESS_STREAMS_PER_CONNECTION_MAX)
         .max_concurrent_streams(INGRESS_STREAMS_PER_CONNECTION_MAX)
         .max_header_list_size(u32::try_from(INGRESS_HEAD_BYTES_MAX).unwrap_or(u32::MAX));
     proxy.h2_options = Some(http2);

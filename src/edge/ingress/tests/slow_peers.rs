@@ -4,7 +4,7 @@ use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full};
 use hyper::client::conn::http2::{SendRequest, handshake};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use tokio::time::sleep;
+use tokio::time::timeout;
 
 use super::*;
 
@@ -34,7 +34,7 @@ where
     Replica { address, serving }
 }
 
-/// Serves one large response, and returns a channel that closes when the replica has stopped sending.
+/// Serves one large response, and reports for each connection whether the replica could send all of it.
 async fn download(pause_max: Duration) -> (Node, Replica, tokio::sync::mpsc::Receiver<bool>) {
     let (report, results) = tokio::sync::mpsc::channel(4);
     let web = replica(move |mut stream, _| {
@@ -69,28 +69,55 @@ async fn acknowledged_bytes_keep_a_download_alive_and_silence_ends_it() {
     stream.write_all(GET).await.unwrap();
     for _ in 0..60 {
         stream.read_exact(&mut [0; 4096]).await.unwrap();
-        sleep(BRIEF / 20).await;
+        assert!(timeout(BRIEF / 20, results.recv()).await.is_err(), "the download has ended");
     }
-    assert!(results.is_empty());
     assert_eq!(results.recv().await, Some(false));
 }
 
 #[tokio::test]
 async fn client_that_has_filled_its_buffer_may_pause() {
     let (node, _web, mut results) = download(Duration::from_secs(60)).await;
-    let plain = async {
-        let mut stream = node.connect(Scheme::Http).await;
-        stream.write_all(GET).await.unwrap();
-        stream.read_exact(&mut vec![0; 1 << 20]).await.unwrap();
-        sleep(BRIEF * 3).await;
-        stream.read_exact(&mut vec![0; LARGE - (1 << 20)]).await.unwrap();
-    };
-    let multiplexed = async {
-        let request = http::Request::get("http://shop.test/").body(Full::default()).unwrap();
-        let response = http2(&node).await.send_request(request).await.unwrap();
-        sleep(BRIEF * 3).await;
-        assert_eq!(response.collect().await.unwrap().to_bytes().len(), LARGE);
-    };
-    tokio::join!(plain, multiplexed);
+    let mut plain = node.connect(Scheme::Http).await;
+    plain.write_all(GET).await.unwrap();
+    plain.read_exact(&mut vec![0; 1 << 20]).await.unwrap();
+    let request = http::Request::get("http://shop.test/").body(Full::default()).unwrap();
+    let multiplexed = http2(&node).await.send_request(request).await.unwrap();
+    assert!(timeout(BRIEF * 3, results.recv()).await.is_err(), "a download has ended");
+
+    plain.read_exact(&mut vec![0; LARGE - (1 << 20)]).await.unwrap();
+    assert_eq!(multiplexed.collect().await.unwrap().to_bytes().len(), LARGE);
     assert_eq!([results.recv().await, results.recv().await], [Some(true); 2]);
+}
+
+#[tokio::test]
+async fn http2_upload_waits_for_its_replica_and_holds_up_no_other() {
+    let gate = Arc::new(tokio::sync::Notify::new());
+    let web = replica({
+        let gate = Arc::clone(&gate);
+        move |mut stream, head| {
+            let gate = Arc::clone(&gate);
+            async move {
+                if head.contains("/waits") {
+                    gate.notified().await;
+                }
+                read_body(&mut stream, &head).await.unwrap();
+                stream.write_all(b"HTTP/1.1 204 No Content\r\nconnection: close\r\n\r\n").await.unwrap();
+            }
+        }
+    })
+    .await;
+    let node =
+        Node::with(Timings { api_head_deadline: BRIEF, visitor_upload_stalled: BRIEF, ..Timings::default() });
+    node.serve(&[("shop.test", "/", &[&web])]).await;
+    let mut requests = http2(&node).await;
+    let mut upload = |path: &str, size: usize| {
+        let request = http::Request::post(format!("http://shop.test/{path}")).body(vec![0; size].into());
+        requests.send_request(request.unwrap())
+    };
+
+    let mut waiting = Box::pin(upload("waits", LARGE));
+    assert!(timeout(BRIEF * 3, &mut waiting).await.is_err(), "the upload has ended");
+    assert_eq!(upload("other", 2 << 20).await.unwrap().status(), 204);
+    gate.notify_one();
+    assert_eq!(waiting.await.unwrap().status(), 204);
 }
