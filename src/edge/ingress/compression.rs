@@ -11,7 +11,7 @@ use bytes::Bytes;
 use flate2::write::GzEncoder;
 use http::header::{
     ACCEPT_ENCODING, ACCEPT_RANGES, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, ETAG,
-    TRANSFER_ENCODING, VARY,
+    IF_MATCH, IF_NONE_MATCH, RANGE, TRANSFER_ENCODING, VARY,
 };
 use http::{Method, StatusCode, Version};
 use pingora_core::Result;
@@ -29,6 +29,9 @@ const LEVEL: u32 = 4;
 /// Endings of the media types that shrink, beside all of `text/`.
 const TYPES: [&str; 7] = ["json", "xml", "javascript", "wasm", "yaml", "/ttf", "/otf"];
 
+/// Marks the entity tag of a compressed response. Apache and Caddy use `-gzip`, which a replica must get back.
+const TAG_SUFFIX: &str = "-mill-gzip";
+
 /// The compression of one response.
 pub(super) struct Compression {
     encoder: GzEncoder<Vec<u8>>,
@@ -42,6 +45,12 @@ impl Compression {
         response: &mut ResponseHeader,
         places: &Arc<Semaphore>,
     ) -> Result<Option<Box<Self>>> {
+        if response.status == StatusCode::NOT_MODIFIED
+            && let Some(tag) = compressed_tag(response)
+            && words(&request.headers, IF_NONE_MATCH).any(|known| known.trim_start_matches("W/") == tag)
+        {
+            response.insert_header(ETAG, tag)?;
+        }
         if !shrinks(response) {
             return Ok(None);
         }
@@ -55,9 +64,8 @@ impl Compression {
         response.set_version(Version::HTTP_11);
         response.insert_header(TRANSFER_ENCODING, "chunked")?;
         response.insert_header(CONTENT_ENCODING, "gzip")?;
-        // A strong tag stands for exactly those bytes (RFC 9110 §8.8.1).
-        if let Some(tag) = response.headers.get(ETAG).filter(|tag| !tag.as_bytes().starts_with(b"W/")) {
-            response.insert_header(ETAG, [b"W/", tag.as_bytes()].concat())?;
+        if let Some(tag) = compressed_tag(response) {
+            response.insert_header(ETAG, tag)?;
         }
         Ok(Some(Box::new(Self {
             encoder: GzEncoder::new(vec![], flate2::Compression::new(LEVEL)),
@@ -71,6 +79,33 @@ impl Compression {
         if is_end { self.encoder.try_finish() } else { self.encoder.flush() }?;
         Ok(std::mem::take(self.encoder.get_mut()).into())
     }
+}
+
+/// Gives a request's conditions the entity tags that the replica knows. No range of the replica's bytes continues a
+/// compressed body, so `If-Range` keeps its tag, and `If-Match` loses its range.
+pub(super) fn restore_tags(request: &mut RequestHeader) -> Result<()> {
+    for name in [IF_MATCH, IF_NONE_MATCH] {
+        let values: Vec<&str> =
+            request.headers.get_all(&name).iter().filter_map(|it| it.to_str().ok()).collect();
+        if values.iter().any(|value| value.contains(TAG_SUFFIX)) {
+            let restored = values.join(", ").replace(TAG_SUFFIX, "");
+            if name == IF_MATCH {
+                request.remove_header(&RANGE);
+            }
+            request.insert_header(name, restored)?;
+        }
+    }
+    Ok(())
+}
+
+/// A strong tag stands for exactly one encoding (RFC 9110 §8.8.1). A weak one would fail every `If-Match` (§13.1.1).
+fn compressed_tag(response: &ResponseHeader) -> Option<String> {
+    let tag = response.headers.get(ETAG)?.to_str().ok().filter(|tag| !tag.starts_with("W/"))?;
+    // Some programs leave out the quotes.
+    Some(
+        tag.strip_suffix('"')
+            .map_or_else(|| format!("{tag}{TAG_SUFFIX}"), |open| format!("{open}{TAG_SUFFIX}\"")),
+    )
 }
 
 fn shrinks(response: &ResponseHeader) -> bool {
@@ -100,4 +135,35 @@ fn takes_gzip(request: &RequestHeader) -> bool {
         coding.trim().eq_ignore_ascii_case("gzip") && weight.is_none_or(|weight| weight > 0.0)
     };
     request.method != Method::HEAD && words(&request.headers, ACCEPT_ENCODING).any(is_gzip)
+}
+
+#[cfg(test)]
+mod tests {
+    use http::header::IF_RANGE;
+
+    use super::*;
+
+    #[test]
+    fn tag_of_a_compressed_response_meets_the_conditions_of_the_replica() {
+        const TAG: &str = "\"a-mill-gzip\"";
+        let mut request = RequestHeader::build("GET", b"/", None).unwrap();
+        for name in [IF_MATCH, IF_NONE_MATCH, IF_RANGE, RANGE] {
+            request.append_header(name, TAG).unwrap();
+        }
+        request.append_header(IF_MATCH, "\"b-gzip\"").unwrap();
+        let mut forwarded = request.clone();
+        restore_tags(&mut forwarded).unwrap();
+        assert!(!forwarded.headers.contains_key(RANGE));
+        let conditions = [IF_MATCH, IF_NONE_MATCH, IF_RANGE].map(|name| &forwarded.headers[name]);
+        assert_eq!(conditions, ["\"a\", \"b-gzip\"", "\"a\"", TAG]);
+
+        for (client, expected) in [(&request, TAG), (&forwarded, "\"a\"")] {
+            let mut response = ResponseHeader::build(304, None).unwrap();
+            response.insert_header(ETAG, "\"a\"").unwrap();
+            assert!(
+                Compression::begin(client, &mut response, &Arc::new(Semaphore::new(1))).unwrap().is_none()
+            );
+            assert_eq!(response.headers[ETAG], expected);
+        }
+    }
 }

@@ -32,6 +32,9 @@ pub(super) fn for_replica(route: &Route, request: &mut RequestHeader, user: Opti
         request.remove_header(&AUTHORIZATION);
         request.insert_header(FORWARDED_USER, user.as_bytes())?;
     }
+    if route.rules.compress {
+        super::compression::restore_tags(request)?;
+    }
     let rules = &route.rules.request_headers;
     for rule in rules {
         remove_any_spelling(request, &rule.name.to_ascii_lowercase());

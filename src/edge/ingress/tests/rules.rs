@@ -234,7 +234,7 @@ async fn text_is_compressed_part_by_part_for_those_who_take_it() {
         }
         let head = head.to_ascii_lowercase();
         assert_eq!(
-            head.contains("content-encoding: gzip") && head.contains("etag: w/\"a\""),
+            head.contains("content-encoding: gzip") && head.contains("etag: \"a-mill-gzip\""),
             is_compressed,
             "{head}"
         );
