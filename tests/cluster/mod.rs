@@ -14,6 +14,7 @@ mod certificates;
 mod client;
 mod cloud;
 mod compose_commands;
+mod compose_habits;
 mod cron_jobs;
 mod deletions;
 mod devices;

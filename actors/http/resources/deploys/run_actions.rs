@@ -4,9 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use mill_api::deploys::DeployRequest;
+use mill_api::plan::{Warning, WarningCode};
 use mill_api::{ApiError, Code};
 use mill_fsm::{Change, Cluster, DeployKind, Outcome};
+use mill_model::names::VolumeName;
 use mill_model::{ProjectSpec, RunAction, ServiceSpec, WorkloadName};
+use mill_views::plan::Notes;
 
 use super::images::containers_mut;
 
@@ -56,6 +59,7 @@ pub(super) fn add_kept(
     target: &mut ProjectSpec,
     request: &DeployRequest,
     cluster: &Cluster,
+    notes: &mut Notes,
 ) -> Result<BTreeSet<WorkloadName>, ApiError> {
     let mut kept = if request.no_recreate { keep_existing(cluster, target) } else { BTreeSet::new() };
     if request.keep.is_empty() && kept.is_empty() && !request.only_actions {
@@ -87,6 +91,9 @@ pub(super) fn add_kept(
     }
     target.services.extend(last.services.into_iter().filter(|spec| added.contains(&spec.name)));
     target.tasks.extend(last.tasks.into_iter().filter(|spec| added.contains(&spec.name)));
+    if !request.no_recreate {
+        share_volumes(target, request, notes);
+    }
     // A service that is kept may depend on one that was removed.
     let mut checked = target.clone();
     let exists = |name: &WorkloadName| target.workloads().any(|(own, ..)| own == name);
@@ -98,6 +105,31 @@ pub(super) fn add_kept(
             .because(first)
             .hint("deploy all of the project")
     })
+}
+
+/// Marks a kept service's volume as shared if a deployed one now mounts it too. Otherwise the file's services couldn't be deployed
+/// one at a time. A service that has left the file may be the same database under its earlier name, so it shares nothing.
+fn share_volumes(target: &mut ProjectSpec, request: &DeployRequest, notes: &mut Notes) {
+    let deployed = target.workloads().filter(|(name, ..)| !request.keep.contains(*name));
+    let mounts = deployed.flat_map(|(_, container, _)| container.persistent_volumes());
+    let shared: Vec<VolumeName> =
+        mounts.filter(|mount| mount.shared).map(|mount| mount.name.clone()).collect();
+    let is_in_file =
+        |name: &WorkloadName| request.origin.as_ref().is_some_and(|it| it.services.contains(name));
+
+    for (name, container) in
+        containers_mut(target).filter(|(name, _)| request.keep.contains(*name) && is_in_file(name))
+    {
+        let exclusive = container.volumes.iter_mut().filter(|it| it.is_persistent() && !it.shared);
+        for mount in exclusive.filter(|mount| shared.contains(&mount.name)) {
+            mount.shared = true;
+            notes.entry(name.clone()).or_default().push(Warning::new(
+                WarningCode::Other,
+                format!("its containers are replaced to share the volume `{}`", mount.name),
+                "that happens only once, and nothing else in its config changes",
+            ));
+        }
+    }
 }
 
 /// Gives the services and tasks that exist their deployed config, except for the number of replicas. Returns their names.

@@ -305,7 +305,7 @@ impl PreparedDeploy {
     ) -> Result<(), ApiError> {
         // Asking the registries took time.
         let cluster = server.cluster();
-        self.kept = run_actions::add_kept(&mut self.target, request, &cluster)?;
+        self.kept = run_actions::add_kept(&mut self.target, request, &cluster, &mut self.notes)?;
         let target = &self.target;
         routes::check_forward_auth(&cluster, target)?;
         origin::check_client(&cluster, target, request)?;
