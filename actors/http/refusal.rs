@@ -327,7 +327,7 @@ fn about_place(rejected: &Rejected) -> ApiError {
         Rejected::HostTaken { .. } => plain(Code::Forbidden, HOST_TAKEN),
         Rejected::PortReserved { .. } => plain(Code::Conflict, "publish another port"),
  Rejected::PortTaken { .. } | Rejected::TooManyPorts { .. } => {
-            plain(Code::Conflict, "`mill routes` lists the ports that are taken")
+            plain(Code::Conflict, "`mill routes` lists the ports that are taken; `mill stop` frees those of a service")
         }
         Rejected::TooManyCertificates => plain(Code::Conflict, "remove unused certificates with `mill cert remove`"),
         Rejected::NoSuchCertificate(_) => plain(Code::NotFound, "`mill cert list` shows the custom certificates"),

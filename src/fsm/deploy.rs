@@ -64,6 +64,15 @@ impl DeployKind {
         matches!(self, Self::Scale { .. } | Self::Restart { .. } | Self::Roll { .. } | Self::RunState { .. })
     }
 
+    /// Returns true if the deploy starts this service, should it be stopped.
+    pub fn starts(&self, name: &WorkloadName, kept: &BTreeSet<WorkloadName>) -> bool {
+        match (self.run_action(name), self) {
+            (Some(action), _) => action != RunAction::Stop,
+            (None, Self::Scale { service }) => service == name,
+            (None, kind) => !kind.is_relative() && !kept.contains(name),
+        }
+    }
+
     /// Returns the action that the deploy takes on this service, if it names it.
     pub fn run_action(&self, name: &WorkloadName) -> Option<RunAction> {
         match self {
@@ -341,14 +350,9 @@ impl Deploy {
 
     /// Returns true if the service is stopped after the deploy.
     pub(crate) fn leaves_stopped(&self, name: &WorkloadName) -> bool {
-        if let Some(action) = self.kind.run_action(name) {
-            return action == RunAction::Stop;
-        }
-        let is_untouched = match &self.kind {
-            DeployKind::Scale { service } => service != name,
-            kind => kind.is_relative() || self.kept.contains(name),
-        };
-        is_untouched && self.before.get(name).is_some_and(|service| service.is_stopped)
+        let was_stopped = self.before.get(name).is_some_and(|service| service.is_stopped);
+        self.kind.run_action(name) == Some(RunAction::Stop)
+            || was_stopped && !self.kind.starts(name, &self.kept)
     }
 
     /// The first step that has failed.

@@ -357,6 +357,9 @@ pub const PROJECT_UPDATES: u32 = 29;
 /// The first level at which a receiver can be a heartbeat. A leader below it couldn't read the address.
 pub const HEARTBEATS: u32 = 29;
 
+/// The first level at which another project can publish the port of a stopped service.
+pub(crate) const RELEASED_PORTS: u32 = 29;
+
 /// Levels before this one have no cluster any more: what they know isn't told apart from it.
 const OLDEST: u32 = 2;
 

@@ -12,10 +12,11 @@ use mill_model::ingress::covers;
 use mill_model::limits::{PUBLISHED_PORTS_IN_ONE_MESSAGE_MAX, PUBLISHED_PORTS_MAX};
 use mill_model::ports::Protocol;
 use mill_model::route::{ANY_HOST, NodePort, PublishedPort, Route, wildcard_above};
-use mill_model::{ProjectName, ProjectSpec, ServiceSpec, Workload, mesh};
+use mill_model::{ProjectName, ProjectSpec, ServiceSpec, Workload, WorkloadName, mesh};
 
 use crate::cluster::Cluster;
-use crate::level::{CONTAINER_NETWORK, ROUTES};
+use crate::deploy::DeployKind;
+use crate::level::{CONTAINER_NETWORK, RELEASED_PORTS, ROUTES};
 use crate::rejected::Rejected;
 
 /// Returns the published ports of these services, each with the number of its sockets on a node.
@@ -120,8 +121,19 @@ impl Cluster {
     ///
     /// # Errors
     /// [`Rejected::PortTaken`], [`Rejected::PortReserved`], [`Rejected::TooManyPorts`]
-    pub fn check_published_ports(&self, target: &ProjectSpec) -> Result<(), Rejected> {
-        self.check_other_hosts(target)?;
+    pub fn check_published_ports(
+        &self,
+        target: &ProjectSpec,
+        kind: &DeployKind,
+        kept: &BTreeSet<WorkloadName>,
+    ) -> Result<(), Rejected> {
+        let mut running = target.clone();
+        running.services.retain(|spec| {
+            let service = Workload { project: target.name.clone(), name: spec.name.clone() };
+            kind.starts(&spec.name, kept) || !self.has_released_ports(&service)
+        });
+        self.check_other_hosts(&running)?;
+        let needed = sockets_by_port(&running.services);
         let wanted = sockets_by_port(&target.services);
         if wanted.is_empty() {
             return Ok(());
@@ -129,11 +141,13 @@ impl Cluster {
         if let Some((port, purpose)) = self.tunnel_port().filter(|(port, _)| wanted.contains_key(port)) {
             return Err(Rejected::PortReserved { port, purpose });
         }
-        let mut all = wanted.clone();
+        let mut all = wanted;
         for (by, spec) in self.claimed_services().filter(|(service, _)| service.project != target.name) {
             let others = sockets_by_port(std::slice::from_ref(spec));
             let mut in_order = spec.listen.iter().flat_map(PublishedPort::ports);
-            if let Some((port, _)) = in_order.find(|(port, _)| wanted.contains_key(port)) {
+            if let Some((port, _)) = in_order.find(|(port, _)| needed.contains_key(port))
+                && !self.has_released_ports(&by)
+            {
                 return Err(Rejected::PortTaken { port, by });
             }
             all.extend(others);
@@ -144,6 +158,15 @@ impl Cluster {
             PUBLISHED_PORTS_MAX
         };
         if all.values().sum::<usize>() > most { Err(Rejected::TooManyPorts { most }) } else { Ok(()) }
+    }
+
+    /// Returns true if a service is stopped, and no open deploy starts it. Its next start fails while another project has its port.
+    fn has_released_ports(&self, service: &Workload) -> bool {
+        self.level >= RELEASED_PORTS
+            && self.has_closed_ports(service)
+            && self
+                .open_deploys(&service.project)
+                .all(|deploy| !deploy.kind.starts(&service.name, &deploy.kept))
     }
 
     /// Returns the port of the tunnels between the nodes, with its purpose.
@@ -174,7 +197,9 @@ impl Cluster {
         {
             let clash =
                 wanted_port.filter(|_| has_any_host(spec)).or(published(spec).filter(|_| wants_route));
-            if let Some(port) = clash {
+            if let Some(port) = clash
+                && (by.project == target.name || !self.has_released_ports(&by))
+            {
                 return Err(Rejected::PortTaken { port, by });
             }
         }
@@ -392,9 +417,10 @@ pub(crate) mod tests {
         let target = ProjectSpec { name: "vpn".parse().unwrap(), services: vec![vpn], tasks: vec![] };
         let mut cluster = bootstrapped();
         cluster.networks.mesh = None;
-        assert_eq!(cluster.check_published_ports(&target), Ok(()));
+        assert_eq!(cluster.check_published_ports(&target, &DeployKind::Deploy, &BTreeSet::new()), Ok(()));
         cluster.networks.mesh = "10.99.0.0/16".parse().ok();
-        let refusal = cluster.check_published_ports(&target).unwrap_err();
+        let refusal =
+            cluster.check_published_ports(&target, &DeployKind::Deploy, &BTreeSet::new()).unwrap_err();
         assert_eq!(refusal.to_string(), "Mill uses port 51820/udp for the mesh");
     }
 }

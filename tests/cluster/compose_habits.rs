@@ -27,3 +27,28 @@ fn new_service_can_share_the_volume_of_one_that_is_not_named() {
         assert!(node.fakes.containers.started().iter().all(|it| it.image.tag.as_deref() != Some("v2")));
     });
 }
+
+#[test]
+fn port_of_a_stopped_project_is_free_and_its_start_waits_for_it() {
+    run_test(async || {
+        let node = only_node().await;
+        let root = Client::on_node(&node);
+        write(&root, "web: {image: registry.test/web:v1, ports: ['80:80', '8443:443']}", "");
+        root.expect("compose -p blue up -d", Exit::Ok).await;
+        for (line, succeeds) in [
+            ("green up -d", false),
+            ("blue stop", true),
+            ("green up -d", true),
+            ("blue start", false),
+            ("blue up -d", false),
+            ("blue stop", true),
+            ("green restart", true),
+            ("green stop", true),
+            ("blue start", true),
+            ("green down", true),
+        ] {
+            let outcome = root.run(&format!("compose -p {line}")).await;
+            assert_eq!(outcome.exit == Exit::Ok, succeeds, "{line}: {}", outcome.text);
+        }
+    });
+}

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mill_actors::raft::ProposeError;
 use mill_api::routes::{self, HostCertificate, HostRoute, OrderFailure, RouteTraffic, ServedPort};
 use mill_api::{ApiError, Code};
 use mill_control::certificates::{exemption, renewed_at};
@@ -14,7 +13,6 @@ use mill_model::{ProjectSpec, ServiceSpec, basic_auth};
 use mill_views::count;
 
 use crate::caller::Caller;
-use crate::refusal::not_proposed;
 use crate::router::{Answer, Call, Router};
 use crate::server::Server;
 
@@ -114,7 +112,6 @@ pub(super) fn check(
         check_new_ports(cluster, target)?;
         check_new_hosts(cluster, caller, target)?;
     }
-    cluster.check_published_ports(target).map_err(|taken| not_proposed(ProposeError::Rejected(taken)))?;
     let routes = target.services.iter().flat_map(|spec| spec.routes.iter().map(move |route| (spec, route)));
     let lists: BTreeMap<String, _> = routes
         .filter_map(|(spec, route)| ingress::users(cluster, spec, route))

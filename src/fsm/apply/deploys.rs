@@ -27,7 +27,7 @@ impl Cluster {
         self.check_volumes(&asked.target)?;
         self.check_directory_names(&asked.target)?;
         self.check_routes(&asked.target, asked.deployer_projects.as_ref())?;
-        self.check_published_ports(&asked.target)?;
+        self.check_published_ports(&asked.target, &asked.kind, &kept)?;
         self.give_addresses(&asked.target)?;
         self.prepare_container_network(&asked.target)?;
         let waiting: Vec<DeployId> = self.waiting_deploys(&asked.project).map(|deploy| deploy.id).collect();

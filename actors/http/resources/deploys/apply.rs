@@ -89,6 +89,9 @@ impl DeployIntent {
         anonymous_volumes::check_nodes(cluster, target)?;
         preview_hosts::check(cluster, caller, target, self.origin.as_ref())?;
         routes::check(cluster, caller, target, &*server.backend.drivers().seal)?;
+        cluster
+            .check_published_ports(target, &self.kind, &self.kept)
+            .map_err(|taken| not_proposed(ProposeError::Rejected(taken)))?;
         let mut scope = cluster.projects_in_scope(&caller.role);
         // An empty list would be written to the log as no scope at all.
         scope.iter_mut().for_each(|projects| _ = projects.insert(project.clone()));
