@@ -206,6 +206,8 @@ pub enum WarningCode {
     NoBackupStore,
     /// A container can reconfigure its node's network.
     NodeNetwork,
+    /// A new project or volume may be meant to have the data of another project.
+    OtherProjectsData,
     /// A bind mount ties a service to one node.
     PinnedToNode,
     /// Another environment writes to a path that production uses.

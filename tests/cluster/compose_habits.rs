@@ -52,3 +52,44 @@ fn port_of_a_stopped_project_is_free_and_its_start_waits_for_it() {
         }
     });
 }
+
+#[test]
+fn empty_volume_in_place_of_a_filled_one_is_announced() {
+    run_test(async || {
+        let node = only_node().await;
+        let root = Client::on_node(&node);
+        write(&root, DB, "volumes: {data: {}}");
+        root.expect("compose up -d", Exit::Ok).await;
+
+        write(&root, &DB.replace("data:", "other:"), "volumes: {other: {}}");
+        let output = root.expect("compose run -d db", Exit::Ok).await;
+        assert!(output.contains("gets the new, empty volume notes/other"), "{output}");
+
+        for (rest, line, expected) in [
+            ("volumes: {data: {name: notes_data}}", "compose -p blog up -d", "aren't shared: blog/"),
+            (
+                "name: shop\nvolumes: {data: {}}",
+                "compose up -d",
+                "shop starts without the data of notes/data",
+            ),
+        ] {
+            write(&root, DB, rest);
+            let output = root.expect(line, Exit::Ok).await;
+            assert!(output.contains(expected), "{line}: {output}");
+        }
+    });
+}
+
+#[test]
+fn renamed_project_is_told_that_its_old_self_writes_the_same_directory() {
+    run_test(async || {
+        let node = only_node().await;
+        let root = Client::on_node(&node);
+        let db = DB.replace("data:", "./data:");
+        write(&root, &db, "");
+        root.expect("up", Exit::Ok).await;
+        write(&root, &db, "name: shop");
+        let output = root.expect("plan", Exit::Ok).await;
+        assert!(output.contains("both would write to") && output.contains("mill down -p notes"), "{output}");
+    });
+}

@@ -42,6 +42,8 @@ pub(crate) enum FindingKind {
     OutsideLink,
     FrozenCode,
     DataLeftOnNode,
+    OtherProjectsData,
+    RunWithoutData,
     LocalVariables,
     BackupFailed,
     SafeChoices,
@@ -52,7 +54,7 @@ pub(crate) enum FindingKind {
 mill_model::every!(FindingKind: UnfinishedAdoption, DockerWritesPath, MissingData, MissingMount, RunningWriter, UnmovableData,
     CleansProduction, UnplaceableRenewal, HostMounts, DataDetached, NewerDataInDocker, PrivateLink, OtherDirectory, ServerFiles,
     NoCleanTask, Adoption, SecretChanged, SecretShared, PasswordRemoved, ProtectionRemoved, DeletedDataErased,
-    OlderCommit, DockerTwin, OutsideLink, FrozenCode, DataLeftOnNode, LocalVariables,
+    OlderCommit, DockerTwin, OutsideLink, FrozenCode, DataLeftOnNode, OtherProjectsData, RunWithoutData, LocalVariables,
     BackupFailed, SafeChoices, Warning, Note);
 
 impl Finding {

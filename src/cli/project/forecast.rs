@@ -1,7 +1,8 @@
 //! Finds the warnings of the cluster's dry run that may stop a command. The cluster repeats the others when the deploy begins.
 
 use mill_api::names::in_mill;
-use mill_api::plan::{Change, Plan as Forecast, PlannedService, WarningCode};
+use mill_api::plan::{Change, Plan as Forecast, PlannedService, Warning, WarningCode};
+use mill_model::WorkloadName;
 use mill_model::external_address::is_http;
 
 use super::finding::{Finding, FindingKind};
@@ -28,6 +29,21 @@ pub(super) fn findings(forecast: &Forecast, deployment: &Deployment) -> Vec<Find
     findings
 }
 
+/// Returns the findings that concern a run of one service. It leaves the deployed mounts as they are, so a script needs no consent.
+pub(crate) fn findings_of_run(forecast: &Forecast, service: &WorkloadName) -> Vec<Finding> {
+    let own = forecast.services.iter().filter(|planned| planned.name == *service).flat_map(|it| &it.warnings);
+    let finding = |warning: &Warning| match warning.code {
+        WarningCode::DataDetached => {
+            Some(Finding::of_warning(FindingKind::RunWithoutData, warning.clone().about(service)))
+        }
+        WarningCode::OtherProjectsData => {
+            Some(Finding::of_warning(FindingKind::OtherProjectsData, warning.clone()))
+        }
+        _ => None,
+    };
+    own.chain(&forecast.warnings).filter_map(finding).collect()
+}
+
 /// Returns the finding that stops a deploy which deletes volumes first, if a replica fits on no node.
 pub(super) fn unplaceable_renewal(forecast: &Forecast) -> Option<Finding> {
     let message = format!("{} can't be deployed right now", forecast.project);
@@ -39,6 +55,7 @@ const fn risk(code: WarningCode) -> Option<FindingKind> {
     match code {
         WarningCode::DataDetached => Some(FindingKind::DataDetached),
         WarningCode::DataLeftOnNode => Some(FindingKind::DataLeftOnNode),
+        WarningCode::OtherProjectsData => Some(FindingKind::OtherProjectsData),
         WarningCode::DeletedDataErased => Some(FindingKind::DeletedDataErased),
         WarningCode::ProtectionRemoved => Some(FindingKind::ProtectionRemoved),
         WarningCode::SecretChanged => Some(FindingKind::SecretChanged),

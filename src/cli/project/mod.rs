@@ -15,7 +15,7 @@ mod dry_run;
 mod exited;
 pub(crate) mod facts;
 pub(crate) mod finding;
-mod forecast;
+pub(crate) mod forecast;
 pub(crate) mod identity;
 pub(crate) mod intent;
 pub(crate) mod known_warnings;

@@ -85,6 +85,7 @@ impl FindingKind {
 }
 
 /// Returns the level of a kind, and its description in the manual.
+#[expect(clippy::too_many_lines, reason = "a table of all kinds")]
 pub(crate) const fn rule(kind: FindingKind) -> (Level, &'static str) {
     use FindingKind as Kind;
     use Level::{Doubt, Refusal};
@@ -141,6 +142,13 @@ pub(crate) const fn rule(kind: FindingKind) -> (Level, &'static str) {
         Kind::FrozenCode => (Doubt, "A mounted directory has source code that deploys won't update."),
         Kind::DataLeftOnNode => {
             (Doubt, "A new volume takes the place of the project's earlier files on a node.")
+        }
+        Kind::OtherProjectsData => (
+            Doubt,
+            "A new volume has the `name` of another project's, or a renamed project writes to a directory beside its old self.",
+        ),
+        Kind::RunWithoutData => {
+            (Doubt, "`mill compose run` would get other data than the deployed service has.")
         }
         Kind::LocalVariables => {
             (Doubt, "`--data-from` serves copied data with the variables of your `.env`.")

@@ -115,7 +115,7 @@ impl UpOptions {
             names.filter(|name| self.force_recreate && is_named(name)).cloned().collect();
     }
 
-    pub(super) fn names(&self, service: &WorkloadName) -> bool {
+    pub(crate) fn names(&self, service: &WorkloadName) -> bool {
         self.services.iter().any(|named| in_mill(named) == service.as_str())
     }
 

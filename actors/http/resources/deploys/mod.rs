@@ -17,6 +17,7 @@ mod mounts;
 mod moved_data;
 pub(super) mod node_data;
 mod origin;
+mod other_projects;
 pub(crate) mod partial_recovery;
 mod preview_hosts;
 pub(super) mod privileges;

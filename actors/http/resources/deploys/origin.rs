@@ -2,7 +2,6 @@
 
 use mill_actors::raft::ProposeError;
 use mill_api::deploys::DeployRequest;
-use mill_api::plan::{Warning, WarningCode};
 use mill_api::{ApiError, Code};
 use mill_fsm::level::{
     CHOICES, DATA_ORIGINS, GRANTS, LINK_TARGETS, ORIGINS, OWNERSHIP, PREVIEWS, RUN_ACTIONS,
@@ -101,27 +100,6 @@ pub(super) fn choices(
     request: &DeployRequest,
 ) -> Option<DeployChoices> {
     Some(request.origin.as_ref()?.choices.clone().unwrap_or_else(|| cluster.choices(project)))
-}
-
-/// Warns of each volume whose `name` another application has too.
-pub(super) fn unshared_volumes(
-    cluster: &Cluster,
-    project: &ProjectName,
-    request: &DeployRequest,
-) -> Vec<Warning> {
-    let Some(own) = &request.origin else { return vec![] };
-    let application = own.application.as_ref().unwrap_or(project);
-    let warning = |name: &String| {
-        let (other, _) = cluster.origins.iter().find(|(other, origin)| {
-            origin.application.as_ref().unwrap_or(other) != application && origin.volumes.contains_key(name)
-        })?;
-        Some(Warning::new(
-            WarningCode::VolumeNotShared,
-            format!("the project {other} has a volume named `{name}` too, and the two aren't shared"),
-            "to share files, put both services into one project, or use a bind mount or an NFS volume",
-        ))
-    };
-    own.volumes.keys().filter_map(warning).collect()
 }
 
 /// Starts a preview's lifetime again.

@@ -23,7 +23,8 @@ use super::mount_access::{MountPolicy, deployed_specs};
 use super::sent_secrets::{self, NewSecrets};
 use super::{
     abstract_sockets, anonymous_volumes, auto_updates, grants, image_settings, mounts, moved_data, node_data,
-    origin, partial_recovery, privileges, production_paths, pushed_images, run_actions, volume_sizes,
+    origin, other_projects, partial_recovery, privileges, production_paths, pushed_images, run_actions,
+    volume_sizes,
 };
 use crate::caller::Caller;
 use crate::refusal::rejected_write;
@@ -195,11 +196,6 @@ async fn prepare(
     warnings.extend(secrets.shared_with_production(server, caller, request));
     if purpose != Purpose::Run {
         grants::check_lifetime(&caller.grant, request)?;
-        warnings.extend(origin::unshared_volumes(
-            &cluster.visible_to(&caller.role),
-            &parsed.spec.name,
-            request,
-        ));
     }
     check_registries(&cluster, caller, &parsed.spec)?;
     let unavailable = pushed_images::pin(&cluster, &server.down(), &caller.role, &mut parsed.spec)?;
@@ -310,6 +306,7 @@ impl PreparedDeploy {
         routes::check_forward_auth(&cluster, target)?;
         origin::check_client(&cluster, target, request)?;
         self.warnings.extend(exposure::removed_protections(&cluster, target));
+        self.warnings.extend(other_projects::warnings(&cluster.visible_to(&caller.role), target, request));
         self.warnings.extend(sent_secrets::undone_versions(&cluster, target));
 
         self.replaceable_paths = node_data::unchanged_files(server, &cluster, target).await;

@@ -22,6 +22,7 @@ use crate::exec::terminal;
 use crate::image::BuildArgs;
 use crate::membership::connect;
 use crate::project::containers::ComposeOptions;
+use crate::project::forecast::findings_of_run;
 use crate::project::intent::{Goal, Intent};
 use crate::project::known_warnings::KnownWarnings;
 use crate::project::plan::{Plan, Step};
@@ -237,10 +238,13 @@ async fn prepare(
     review.accept(ui, &findings)?;
     builds.run(ui, api, &mut deployment).await?;
     // The run may be possible where a deploy of the files isn't.
-    if !is_tool(&deployment, intent.options)
-        && let Ok(forecast) = deployment.forecast(api).await
-    {
-        apply::back_up(ui, api, &mut deployment, &forecast.back_up_first, &mut review).await?;
+    if let Ok(forecast) = deployment.forecast(api).await {
+        for (name, ..) in deployment.spec.workloads().filter(|(name, ..)| intent.options.names(name)) {
+            review.accept(ui, &findings_of_run(&forecast, name))?;
+        }
+        if !is_tool(&deployment, intent.options) {
+            apply::back_up(ui, api, &mut deployment, &forecast.back_up_first, &mut review).await?;
+        }
     }
     if has_dependencies {
         Box::pin(up::deploy(ui, target, &planner, &mut review)).await?;
