@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use mill_api::names::in_mill;
+use mill_compose::ServiceSummary;
 use mill_local::docker::{self, Container, Image, Volume};
 use mill_model::ProjectName;
 use mill_model::adoption::ComposeSource;
@@ -108,6 +109,22 @@ pub(super) fn source_of(
     })
 }
 
+/// Returns the `mill up` that covers the services which were running. Docker doesn't record the profiles that started them.
+pub(super) fn up_command(source: &ComposeSource, services: &[ServiceSummary]) -> String {
+    let ran = |service: &&ServiceSummary| source.services.contains(&service.key);
+    let starts_others =
+        |profile: &&String| services.iter().any(|it| !ran(&it) && it.profiles.contains(profile));
+    let mut profiles: Vec<&str> = vec![];
+    for service in services.iter().filter(ran) {
+        if !service.profiles.iter().any(|profile| profiles.contains(&profile.as_str())) {
+            profiles.extend(service.profiles.iter().min_by_key(starts_others).map(String::as_str));
+        }
+    }
+    let mut words = file_options(source);
+    words.extend(profiles.into_iter().flat_map(|profile| ["--profile", profile]));
+    format!("mill up {}", shlex::try_join(words).unwrap_or_default())
+}
+
 /// Returns the options with which a command in the project's directory reads the same Compose files.
 pub(super) fn file_options(source: &ComposeSource) -> Vec<&str> {
     let mut words = vec!["-p", &source.name];
@@ -116,4 +133,30 @@ pub(super) fn file_options(source: &ComposeSource) -> Vec<&str> {
         words.extend(["-f", short.unwrap_or(file)]);
     }
     words
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn next_deploy_names_the_profiles_of_the_services_that_ran() {
+        let service = |key: &str, profiles: &[&str]| ServiceSummary {
+            key: key.to_owned(),
+            name: key.parse().unwrap(),
+            is_selected: true,
+            profiles: profiles.iter().map(ToString::to_string).collect(),
+            dependencies: vec![],
+            replicas: 1,
+            is_built: false,
+            is_attached: true,
+            image: String::new(),
+            pull_policy: String::new(),
+            container_name: String::new(),
+        };
+        let services = [service("web", &[]), service("worker", &["all", "jobs"]), service("seed", &["all"])];
+        let ran = ["web", "worker"].map(str::to_owned).into();
+        let source = ComposeSource { name: "shop".to_owned(), services: ran, ..ComposeSource::default() };
+        assert_eq!(up_command(&source, &services), "mill up -p shop --profile jobs");
+    }
 }

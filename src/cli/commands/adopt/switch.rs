@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 use mill_api::deploys::DeployRequest;
 use mill_api::transfers::CANCEL;
 use mill_api::{Api, ClientError, Code};
-use mill_model::VolumeId;
 use mill_model::adoption::{AdoptionStage, ComposeSource};
+use mill_model::{ProjectName, VolumeId};
 use tokio::time::{sleep, timeout};
 
 use super::copies::Copies;
-use super::docker_project::{file_options, is_service_of, source_of};
+use super::docker_project::{is_service_of, source_of, up_command};
 use super::inputs::{self, Inputs};
 use super::member::Member;
 use super::plan::AdoptionPlan;
@@ -52,10 +52,11 @@ pub(super) async fn run(
         Err(error) => return Err(give_up(ui, api, &records, patience, error).await),
     };
 
-    let deployments = plan.members.into_iter().filter_map(|member| member.deployment).collect();
+    let deployments: Vec<_> = plan.members.into_iter().filter_map(|member| member.deployment).collect();
+    let commands = deploy_commands(&records, &deployments);
     publish(ui, api, &mut records, deployments).await?;
     ui.say(&format!("Mill runs {}; the downtime was {}", records.listed(), duration(stopped_at.elapsed())))?;
-    explain_next_steps(ui, api, &records).await?;
+    explain_next_steps(ui, api, &records, &commands).await?;
     if !plan.jobs.is_empty() {
         let places: Vec<&str> = plan.jobs.iter().map(|job| job.place.as_str()).collect();
         ui.say(&format!("warning: change these jobs now, as shown above: {}", places.join(", ")))?;
@@ -105,9 +106,10 @@ pub(super) async fn resume(
         }
         deployments.push(deployment);
     }
+    let commands = deploy_commands(&records, &deployments);
     publish(ui, api, &mut records, deployments).await?;
     ui.say(&format!("Mill runs {}", records.listed()))?;
-    explain_next_steps(ui, api, &records).await
+    explain_next_steps(ui, api, &records, &commands).await
 }
 
 /// Removes all that an attempt has created in Mill, and starts Docker's containers again. It prints nothing: the terminal may be gone.
@@ -309,10 +311,26 @@ async fn give_up(
     }
 }
 
-async fn explain_next_steps(ui: &mut Ui<'_>, api: &Api, records: &Records) -> Result<(), CliError> {
-    for (project, adoption) in records.all.iter().filter(|(_, adoption)| !adoption.images.is_empty()) {
-        let options = shlex::try_join(file_options(&adoption.source)).unwrap_or_default();
-        ui.say(&format!("deploy {project} from now on with `mill up {options}`"))?;
+/// Returns the command that updates all adopted services of each project.
+fn deploy_commands(records: &Records, deployments: &[Deployment]) -> Vec<(ProjectName, String)> {
+    let command = |deployment: &Deployment| {
+        let project = &deployment.spec.name;
+        let services = deployment.compose.as_ref()?.model.summaries();
+        let command = up_command(&records.all.get(project)?.source, &services);
+        Some((project.clone(), command))
+    };
+    deployments.iter().filter_map(command).collect()
+}
+
+async fn explain_next_steps(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    records: &Records,
+    commands: &[(ProjectName, String)],
+) -> Result<(), CliError> {
+    for (project, command) in commands {
+        let Some(adoption) = records.all.get(project) else { continue };
+        ui.say(&format!("deploy {project} from now on with `{command}`"))?;
         if records.journals.contains(project) {
             return ui.say("disable any systemd unit, cron job or CI step that runs `docker compose` for it");
         }
