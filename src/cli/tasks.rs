@@ -80,7 +80,7 @@ pub(crate) fn announce(ui: &mut Ui<'_>, request: &SpawnRequest, is_attached: boo
 pub(crate) async fn begin(ui: &mut Ui<'_>, api: &Api, request: &SpawnRequest) -> Result<Task, CliError> {
     let task = api.spawn(request).await?;
     for warning in &task.warnings {
-        ui.say(&format!("warning: {}", warning.message))?;
+        ui.say(&format!("warning: {}", crate::escape::line(&warning.message)))?;
     }
     Ok(task)
 }

@@ -102,7 +102,7 @@ fn ports() -> impl Strategy<Value = Vec<Port>> {
 }
 
 fn volumes(persistent: bool) -> impl Strategy<Value = Vec<VolumeMount>> {
-    let size = (1..u64::MAX).prop_map(Bytes);
+    let size = (mill_model::limits::SCRATCH_BYTES_MIN..u64::MAX).prop_map(Bytes);
     let lasting = option::of(size.clone()).prop_map(|size| VolumeKind::Persistent { size });
     let passing = option::of(size).prop_map(|size| VolumeKind::Ephemeral { size });
     let nfs = Just(VolumeKind::Nfs { source: "[fd00::1]:/export".to_owned() });

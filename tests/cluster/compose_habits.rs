@@ -93,3 +93,26 @@ fn renamed_project_is_told_that_its_old_self_writes_the_same_directory() {
         assert!(output.contains("both would write to") && output.contains("mill down -p notes"), "{output}");
     });
 }
+
+#[test]
+fn plan_reports_what_the_deploy_would_refuse_or_ignore() {
+    run_test(async || {
+        let node = only_node().await;
+        let root = Client::on_node(&node);
+        write(&root, &DB.replace("]}", "], x-mill: {disposable: /dat}}"), "volumes: {data: {}}");
+        assert!(root.expect("plan", Exit::Ok).await.contains("no effect on /dat"));
+        write(&root, DB, "volumes: {data: {x-mill: {size: 10}}}");
+        assert!(root.expect("plan", Exit::Usage).await.contains("too small"));
+
+        write(
+            &root,
+            &DB.replace("'data:/data'", r#""./a\nforged:/b\nforged""#)
+                .replace("]}", r#"], x-mill: {disposable: "/c\nforged"}}"#),
+            "",
+        );
+        for line in ["plan", "up", "status --availability", "volume list", "why db"] {
+            let output = root.expect(line, Exit::Ok).await;
+            assert!(!output.contains("\nforged"), "{line}: {output}");
+        }
+    });
+}

@@ -25,6 +25,7 @@ use tokio::time::Instant;
 use self::board::{Board, Row};
 pub(crate) use self::draw::Live;
 use crate::error::CliError;
+use crate::escape;
 use crate::exit::Exit;
 use crate::ui::{Terminal, Ui};
 
@@ -54,9 +55,9 @@ pub(crate) async fn begun(ui: &mut Ui<'_>, api: &Api, deploy: &Deploy, detach: b
 
 pub(crate) fn say_warnings(ui: &mut Ui<'_>, warnings: &[Warning]) -> Result<(), CliError> {
     for warning in warnings {
-        ui.say(&format!("warning: {}", warning.message))?;
+        ui.say(&format!("warning: {}", escape::line(&warning.message)))?;
         if let Some(hint) = &warning.hint {
-            ui.say(&format!("   hint: {hint}"))?;
+            ui.say(&format!("   hint: {}", escape::line(hint)))?;
         }
     }
     Ok(())

@@ -8,7 +8,7 @@ use mill_api::allocs::{Alloc, AllocQuery};
 use mill_api::plan::Plan as Forecast;
 use mill_api::volumes::Volume;
 use mill_local::checkout::OutsideLink;
-use mill_model::{ProjectSpec, WorkloadName};
+use mill_model::{ProjectSpec, RoleName, WorkloadName};
 
 use super::choices::Proposal;
 use super::commits::{self, UndoneCommit};
@@ -22,6 +22,7 @@ use super::server_files::Comparison;
 use super::{links, twin};
 use crate::config_file::{Deployment, OfferedGrant};
 use crate::error::CliError;
+use crate::exit::Exit;
 use crate::image::PendingBuilds;
 use crate::workload::deployed_spec;
 
@@ -160,6 +161,11 @@ impl Facts {
             self.moves = DataMoves::find(deployed, &deployment.spec, &self.volumes);
         }
         if intent.options.move_data {
+            if !self.moves.is_empty() && api.whoami().await?.role != RoleName::Admin {
+                return Err(CliError::new(Exit::Refused, "only an admin can use `--move-data`")
+                    .because("it reads a directory of the node")
+                    .hint("have an admin run this deploy; nothing was changed"));
+            }
             deployment.request.copied_directories = self.moves.sources();
         }
 

@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 
 use mill_model::availability::{FailureOutcome, Verdict};
 
+use crate::escape;
 use crate::ui::{Colour, Terminal};
 
 /// Returns one line for the projects that survive, and one for each of the others.
@@ -33,11 +34,16 @@ pub(crate) fn in_full(verdict: &Verdict, terminal: &Terminal) -> String {
     for cause in &verdict.causes {
         let nodes: Vec<&str> = cause.nodes.iter().map(|node| node.as_str()).collect();
         let place = if nodes.is_empty() { String::new() } else { format!("{}: ", nodes.join(", ")) };
-        let _ =
-            writeln!(text, "  {place}{}\n    {}", cause.reason, terminal.paint(Colour::Grey, &cause.remedy));
+        let remedy = escape::line(&cause.remedy);
+        let _ = writeln!(
+            text,
+            "  {place}{}\n    {}",
+            escape::line(&cause.reason),
+            terminal.paint(Colour::Grey, &remedy)
+        );
     }
     for unknown in &verdict.unknown {
-        let _ = writeln!(text, "  unknown: {unknown}");
+        let _ = writeln!(text, "  unknown: {}", escape::line(unknown));
     }
     text
 }

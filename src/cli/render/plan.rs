@@ -49,9 +49,14 @@ fn write_service(text: &mut String, service: &PlannedService, width: usize, term
         }
     }
     for warning in &service.warnings {
-        let _ = writeln!(text, "      {} {}", terminal.paint(Colour::Yellow, "warning:"), warning.message);
+        let _ = writeln!(
+            text,
+            "      {} {}",
+            terminal.paint(Colour::Yellow, "warning:"),
+            escape::line(&warning.message)
+        );
         if let Some(hint) = &warning.hint {
-            let _ = writeln!(text, "      {} {hint}", terminal.paint(Colour::Cyan, "hint:"));
+            let _ = writeln!(text, "      {} {}", terminal.paint(Colour::Cyan, "hint:"), escape::line(hint));
         }
     }
     if let Some(refusal) = &service.refusal {

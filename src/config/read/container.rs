@@ -274,7 +274,9 @@ fn volume_kind(
     shared: bool,
     out: &mut DiagnosticSink,
 ) -> Result<VolumeKind, ErrorGuaranteed> {
-    let size = fields.one("size").map(|field| values::size(field, 1, out)).transpose();
+    // A provider rounds up to its smallest size.
+    let least = if fields.one("cloud").is_some() { 1 } else { limits::SCRATCH_BYTES_MIN };
+    let size = fields.one("size").map(|field| values::size(field, least, out)).transpose();
     let ephemeral = fields.one("ephemeral").map(|field| flag(field, out)).transpose();
     let source =
         fields.one("nfs").map(|field| text(field, out).and_then(|text| nfs::read(text, out))).transpose();

@@ -1,6 +1,7 @@
 //! Refuses a deploy that can't meet a requirement of high availability, or that drops one without saying so.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::sync::Arc;
 
 use mill_api::plan::{Warning, WarningCode};
@@ -63,6 +64,7 @@ pub(super) fn check(
 
 /// Warns of the settings whose effect in a failure may come as a surprise.
 pub(super) fn note(cluster: &Cluster, target: &ProjectSpec, notes: &mut Notes) {
+    note_unused_disposables(target, notes);
     note_disposable_backups(cluster, target, notes);
     note_implied_leases(cluster, target, notes);
 }
@@ -175,5 +177,23 @@ fn describe(cause: &FailureCause) -> String {
         cause.reason.clone()
     } else {
         format!("if {} fails, {}", nodes.join(" or "), cause.reason)
+    }
+}
+
+/// The volumes of an image are known only now, so the file's own checks can't tell.
+fn note_unused_disposables(target: &ProjectSpec, notes: &mut Notes) {
+    for mill_model::ServiceSpec { name, container, disposable, .. } in &target.services {
+        let anonymous = container.options.anonymous_volumes.iter().map(|volume| &volume.path);
+        let volumes: Vec<&String> =
+            container.persistent_volumes().map(|it| &it.path).chain(anonymous).collect();
+        for path in
+            disposable.iter().filter(|path| volumes.iter().all(|own| Path::new(own) != Path::new(path)))
+        {
+            notes.entry(name.clone()).or_default().push(Warning::new(
+                WarningCode::Other,
+                format!("`disposable` has no effect on {path}, because no volume is mounted there"),
+                "write the path at which the volume is mounted; a bind mount can't be disposable",
+            ));
+        }
     }
 }
