@@ -109,11 +109,12 @@ install_rpm() {
             fail "dnf finds no containerd; on RHEL, Rocky or AlmaLinux, add Docker's repository:
 dnf config-manager --add-repo https://download.docker.com/linux/rhel/docker-ce.repo"
         return 1
-    elif rpm --verify --package --nodeps --noconfig --nomtime "$package"; then
+    elif rpm --verify --package --nosignature --nodeps --noconfig --nomtime "$package"; then
         echo unchanged >"$work/result"
     else
         # Unlike dnf, rpm refuses an older version.
-        rpm --upgrade --replacepkgs "$package"
+        # The package has a checksum and no signature, which rpm 6 can demand. dnf doesn't for a local file.
+        rpm --upgrade --nosignature --replacepkgs "$package"
     fi
 }
 
