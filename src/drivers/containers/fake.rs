@@ -43,7 +43,7 @@ pub struct FakeContainers {
 
 #[derive(Debug)]
 struct Inner {
-    /// By image repository.
+    /// By image digest or repository.
     scripts: BTreeMap<String, Script>,
     start_failures: Vec<StartError>,
     slow: Duration,
@@ -202,7 +202,8 @@ impl Containers for FakeContainers {
         self.make(launch)?;
         may.await.map_err(StartError::CalledOff)?;
         let mut state = self.state();
-        let script = state.scripts.get(&launch.image.repository).cloned().unwrap_or_default();
+        let of_digest = launch.image.digest.as_ref().and_then(|digest| state.scripts.get(digest.as_str()));
+        let script = of_digest.or(state.scripts.get(&launch.image.repository)).cloned().unwrap_or_default();
         let pid = state.next_pid;
         state.next_pid += 1;
         let now = Instant::now();

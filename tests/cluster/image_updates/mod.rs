@@ -18,7 +18,7 @@ use super::machine::TestNode;
 use super::standbys::problem;
 use super::{ms, pass, secs, until};
 
-const DEPLOY: &str = "x-mill: {auto-update: {deploy: {schedule: '*/5 * * * *'}}}";
+pub(super) const DEPLOY: &str = "x-mill: {auto-update: {deploy: {schedule: '*/5 * * * *'}}}";
 
 struct Project {
     node: TestNode,
@@ -51,16 +51,7 @@ impl Project {
     }
 
     async fn check(&self) {
-        jump_to_next_check(&self.node);
-        pass(secs(5)).await;
-        until("the update has ended", async || {
-            let cluster = self.node.cluster();
-            let pending = cluster.volumes.values().filter(|it| it.backups.requested_at.is_some()).count();
-            pass(secs(2)).await;
-            let open = self.node.cluster().active_deploys().len();
-            if pending + open == 0 { Ok(()) } else { Err(format!("{pending} backups, {open} deploys")) }
-        })
-        .await;
+        run_check(&self.node).await;
     }
 
     /// Returns the first digit of each container's digest, for those with the tag.
@@ -82,8 +73,22 @@ impl Project {
     }
 }
 
+/// Waits for the next check, and for its deploy.
+pub(super) async fn run_check(node: &TestNode) {
+    jump_to_next_check(node);
+    pass(secs(5)).await;
+    until("the update has ended", async || {
+        let cluster = node.cluster();
+        let pending = cluster.volumes.values().filter(|it| it.backups.requested_at.is_some()).count();
+        pass(secs(2)).await;
+        let open = node.cluster().active_deploys().len();
+        if pending + open == 0 { Ok(()) } else { Err(format!("{pending} backups, {open} deploys")) }
+    })
+    .await;
+}
+
 /// The clock starts at the real time. After this, no check comes between the steps of a test.
-fn jump_to_next_check(node: &TestNode) {
+pub(super) fn jump_to_next_check(node: &TestNode) {
     let interval = 5 * 60 * 1000;
     node.fakes.clock.jump_forward(ms(interval - node.fakes.clock.now().0 % interval));
 }

@@ -5,6 +5,7 @@
 //!
 //! [`data_model`] and [`data_checks`] do the same for the commands that delete, save and bring back volumes.
 //! [`backup_year`] checks P21 after each day of a year.
+//! [`updates`] moves tags under a project with `auto-update`, and fills its disk.
 //!
 //! `MILL_MODEL_SEEDS=100..200` runs other seeds.
 
@@ -16,6 +17,7 @@ mod gate;
 mod model;
 mod planted;
 mod steps;
+mod updates;
 mod world;
 
 use std::ops::Range;
@@ -55,6 +57,14 @@ fn daily_backups_outlast_a_year_of_a_deployers_commands() {
     for seed in seeds(0..1) {
         eprintln!("seed {seed}");
         run_test(async || backup_year::run(seed).await);
+    }
+}
+
+#[test]
+fn moving_tags_and_full_disks_leave_a_working_set_of_images() {
+    for seed in seeds(0..3) {
+        eprintln!("seed {seed}");
+        run_test(async || updates::run(seed).await);
     }
 }
 

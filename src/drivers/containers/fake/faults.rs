@@ -10,7 +10,7 @@ use crate::cgroups::{Oom, OomKills};
 use crate::containers::StartError;
 
 impl FakeContainers {
-    /// Sets the behavior of containers of this image repository (`library/web`) that are started from now on.
+    /// Sets the behavior of containers of this image repository (`library/web`) or digest that are started from now on.
     pub fn script(&self, repository: &str, script: Script) {
         self.state().scripts.insert(repository.to_owned(), script);
     }
