@@ -338,6 +338,10 @@ impl ProxyHttp for Proxy {
                 return Error::e_explain(ErrorType::HTTPStatus(413), "the body is too large");
             }
         }
+        if is_end && length == 0 {
+            // Pingora would send an empty part as the last chunk, and then another last chunk.
+            *body = None;
+        }
         if let Some(request) = visit.request.as_mut().filter(|_| is_end) {
             request.end_upload();
         }

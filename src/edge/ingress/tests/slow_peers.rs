@@ -121,3 +121,28 @@ async fn http2_upload_waits_for_its_replica_and_holds_up_no_other() {
     gate.notify_one();
     assert_eq!(waiting.await.unwrap().status(), 204);
 }
+
+#[tokio::test]
+async fn http2_upload_without_a_length_ends_once() {
+    let (report, mut bodies) = tokio::sync::mpsc::channel(1);
+    let web = replica(move |mut stream, head| {
+        let report = report.clone();
+        async move {
+            let mut body = read_body(&mut stream, &head).await.unwrap();
+            stream.write_all(b"HTTP/1.1 204 No Content\r\nconnection: close\r\n\r\n").await.unwrap();
+            stream.read_to_string(&mut body).await.unwrap();
+            report.send(body).await.unwrap();
+        }
+    })
+    .await;
+    let node = Node::new();
+    node.serve(&[("shop.test", "/", &[&web])]).await;
+    let stream = TokioIo::new(node.connect(Scheme::Http).await);
+    let (mut requests, connection) = handshake(TokioExecutor::new(), stream).await.unwrap();
+    tokio::spawn(connection);
+
+    let parts = futures::stream::iter([Ok::<_, io::Error>(hyper::body::Frame::data(Bytes::from("abc")))]);
+    let request = http::Request::post("http://shop.test/").body(http_body_util::StreamBody::new(parts));
+    assert_eq!(requests.send_request(request.unwrap()).await.unwrap().status(), 204);
+    assert_eq!(bodies.recv().await.unwrap(), "3\r\nabc\r\n0\r\n\r\n");
+}
