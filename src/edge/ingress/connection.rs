@@ -21,7 +21,7 @@ use super::places::Use;
 use super::proxy::Proxy;
 use super::visitor::{Ends, Visitor, VisitorStream};
 use super::workers::{Listening, Task, Worker};
-use super::{Scheme, passthrough};
+use super::{Scheme, lingering, passthrough};
 
 /// The threads, as each of them sees them. Whichever wakes up first accepts a burst of connections. It shares them with the
 /// others: most stay for long, and a thread with all of them would be the only one at work.
@@ -196,9 +196,15 @@ impl Serving {
             (pin!(self.proxy.process_new(stream, &self.closed)), self.closed.clone());
         tokio::select! {
             biased;
-            _ = &mut speaking => return,
-            _ = closed.changed() => visitor.part(),
+            _ = &mut speaking => {}
+            _ = closed.changed() => {
+                visitor.part();
+                speaking.await;
+            }
         }
-        speaking.await;
+        if let Some(socket) = visitor.unfinished_upload() {
+            // The connection ends either way.
+            let _ = Box::pin(lingering::linger(socket)).await;
+        }
     }
 }

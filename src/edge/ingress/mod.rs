@@ -22,6 +22,7 @@ mod gate;
 mod headers;
 mod holds;
 mod identity;
+mod lingering;
 mod log_limit;
 mod origin;
 mod passthrough;

@@ -3,9 +3,10 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::os::fd::{AsFd as _, OwnedFd};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 use std::task::{Context, Poll, ready};
 
 use http::StatusCode;
@@ -64,6 +65,10 @@ pub(super) struct Visitor {
     uploads: AtomicUsize,
     /// Bytes of request bodies that have gone on to replicas.
     forwarded: AtomicU64,
+    /// True if the last request ended before its body did.
+    has_unread_body: AtomicBool,
+    /// The socket of such a connection, once the proxy has dropped it.
+    unfinished: OnceLock<OwnedFd>,
 }
 
 /// The addresses of a connection.
@@ -89,6 +94,8 @@ impl Visitor {
             open,
             uploads,
             forwarded: AtomicU64::new(0),
+            has_unread_body: AtomicBool::new(false),
+            unfinished: OnceLock::new(),
         }
     }
 
@@ -99,6 +106,11 @@ impl Visitor {
 
     pub(super) fn patience<'a>(&self, timings: &'a Timings) -> Patience<'a> {
         Patience { timings, is_scarce: self.place.client.places().are_scarce() }
+    }
+
+    /// Returns the socket of a connection that has ended while its client was uploading.
+    pub(super) fn unfinished_upload(&self) -> Option<OwnedFd> {
+        self.unfinished.get()?.try_clone().ok()
     }
 
     fn has_spoken(&self) -> bool {
@@ -148,6 +160,7 @@ impl OpenRequest {
 
 impl Drop for OpenRequest {
     fn drop(&mut self) {
+        self.visitor.has_unread_body.store(self.is_uploading, Ordering::Relaxed);
         self.end_upload();
         self.visitor.open.fetch_sub(1, Ordering::Relaxed);
     }
@@ -155,7 +168,7 @@ impl Drop for OpenRequest {
 
 /// A visitor's connection.
 #[derive(Debug)]
-pub(super) struct VisitorStream<S> {
+pub(super) struct VisitorStream<S: Transport> {
     stream: S,
     /// The protocol that the visitor chose by TLS.
     chosen: Option<ALPN>,
@@ -287,6 +300,18 @@ impl<S: Transport> VisitorStream<S> {
     }
 }
 
+impl<S: Transport> Drop for VisitorStream<S> {
+    fn drop(&mut self) {
+        if !self.is_http2
+            && (self.visitor.has_unread_body.load(Ordering::Relaxed)
+                || self.visitor.uploads.load(Ordering::Relaxed) > 0)
+            && let Ok(socket) = self.stream.socket().as_fd().try_clone_to_owned()
+        {
+            self.visitor.unfinished.get_or_init(|| socket);
+        }
+    }
+}
+
 impl<S: Transport + AsyncRead + AsyncWrite + Unpin> AsyncRead for VisitorStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
@@ -395,7 +420,7 @@ impl<S: Transport + AsyncWrite + Unpin + Send> Shutdown for VisitorStream<S> {
     }
 }
 
-impl<S> Ssl for VisitorStream<S> {
+impl<S: Transport> Ssl for VisitorStream<S> {
     fn get_ssl_digest(&self) -> Option<Arc<SslDigest>> {
         (self.visitor.scheme == Scheme::Https).then(|| Arc::clone(&HAS_TLS))
     }
@@ -405,26 +430,26 @@ impl<S> Ssl for VisitorStream<S> {
     }
 }
 
-impl<S> UniqueID for VisitorStream<S> {
+impl<S: Transport> UniqueID for VisitorStream<S> {
     fn id(&self) -> UniqueIDType {
         // It is asked for connections to replicas alone.
         0
     }
 }
 
-impl<S> GetProxyDigest for VisitorStream<S> {
+impl<S: Transport> GetProxyDigest for VisitorStream<S> {
     fn get_proxy_digest(&self) -> Option<Arc<ProxyDigest>> {
         Some(Arc::clone(&self.digest))
     }
 }
 
-impl<S> GetSocketDigest for VisitorStream<S> {
+impl<S: Transport> GetSocketDigest for VisitorStream<S> {
     fn get_socket_digest(&self) -> Option<Arc<SocketDigest>> {
         None
     }
 }
 
-impl<S> GetTimingDigest for VisitorStream<S> {
+impl<S: Transport> GetTimingDigest for VisitorStream<S> {
     fn get_timing_digest(&self) -> Vec<Option<TimingDigest>> {
         vec![]
     }

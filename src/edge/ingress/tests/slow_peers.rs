@@ -146,3 +146,19 @@ async fn http2_upload_without_a_length_ends_once() {
     assert_eq!(requests.send_request(request.unwrap()).await.unwrap().status(), 204);
     assert_eq!(bodies.recv().await.unwrap(), "3\r\nabc\r\n0\r\n\r\n");
 }
+
+#[tokio::test]
+async fn client_that_reads_only_after_its_upload_gets_the_early_answer() {
+    let web = replica(async |mut stream: BufReader<TcpStream>, _| {
+        let answer = b"HTTP/1.1 413 Too Large\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
+        stream.write_all(answer).await.unwrap();
+        let _ = tokio::io::copy(&mut stream, &mut tokio::io::sink()).await;
+    })
+    .await;
+    let node = Node::new();
+    node.serve(&[("shop.test", "/", &[&web])]).await;
+    let mut stream = BufReader::new(node.connect(Scheme::Http).await);
+    let upload =
+        format!("POST / HTTP/1.1\r\nHost: shop.test\r\nContent-Length: {LARGE}\r\n\r\n{}", "x".repeat(LARGE));
+    assert_eq!(ask(&mut stream, &upload).await.0, 413);
+}
