@@ -393,7 +393,7 @@ impl ProxyHttp for Proxy {
     ) -> Result<Option<Duration>> {
         if session.get_write_timeout().is_some() {
             let sent = session.body_bytes_sent() as u64;
-            let limit = Visitor::of(session).map(|visitor| visitor.patience(&self.0.timings).after(sent));
+            let limit = Visitor::of(session).map(|visitor| visitor.stream_patience(&self.0.timings, sent));
             session.set_write_timeout(limit);
         }
         if let Some(compression) = &mut visit.compression {

@@ -8,6 +8,7 @@ use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock, OnceLock};
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use http::StatusCode;
 use mill_model::Timings;
@@ -106,6 +107,12 @@ impl Visitor {
 
     pub(super) fn patience<'a>(&self, timings: &'a Timings) -> Patience<'a> {
         Patience { timings, is_scarce: self.place.client.places().are_scarce() }
+    }
+
+    /// Returns the time for which an HTTP/2 stream may be blocked after so many bytes. Beside others, it may wait for their turns.
+    pub(super) fn stream_patience(&self, timings: &Timings, sent: u64) -> Duration {
+        let is_alone = self.open.load(Ordering::Relaxed) <= 1;
+        self.patience(timings).after(if is_alone { sent } else { u64::MAX })
     }
 
     /// Returns the socket of a connection that has ended while its client was uploading.
