@@ -74,6 +74,9 @@ impl ImageChecker {
                 newer.task_images.push(image);
             }
         }
+        if let Some(refusal) = self.moved_data(watched, &latest, &newer.task_images).await? {
+            newer.stage = refusal.into();
+        }
         Ok(Some(newer))
     }
 
@@ -109,13 +112,32 @@ impl ImageChecker {
             if let Some(setting) = changed_setting(spec, &old, &new) {
                 return Ok(UpdateRefusal::OtherSettings(setting).into());
             }
-            let change =
-                ImageChange { before: &spec.container, after: &spec.container, old: Some(&old), new: &new };
-            if let Some(moved) = change.moved_data() {
-                return Ok(UpdateRefusal::MovedData(moved.from.display().to_string()).into());
-            }
         }
         Ok(UpdateStage::Waiting)
+    }
+
+    /// Compares each service and task that has data with its new image.
+    async fn moved_data(
+        &mut self,
+        watched: &WatchedTag<'_>,
+        latest: &ImageRef,
+        task_images: &[ImageRef],
+    ) -> Result<Option<UpdateRefusal>, Failure> {
+        let images = Arc::clone(&self.images);
+        let spec = watched.project.spec();
+        for container in spec.containers().filter(|it| it.is_stateful() || it.has_anonymous_volumes()) {
+            let mut updates = task_images.iter().chain([latest]);
+            let Some(image) = updates.find(|it| it.unpinned() == container.image.unpinned()) else {
+                continue;
+            };
+            let new = self.ask_registry(image, images.config(image)).await?;
+            let old = timeout(self.deadline, images.config(&container.image)).await.ok().and_then(Result::ok);
+            let change = ImageChange { before: container, after: container, old: old.as_ref(), new: &new };
+            if let Some(moved) = change.moved_data() {
+                return Ok(Some(UpdateRefusal::MovedData(moved.from.display().to_string())));
+            }
+        }
+        Ok(None)
     }
 
     async fn ask_registry<T>(

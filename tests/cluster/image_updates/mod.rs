@@ -328,6 +328,7 @@ fn image_is_deployed_only_after_it_has_passed_its_rehearsal() {
         project.release('b').await;
         pass(secs(60)).await;
         project.reports("image_update", "its rehearsal has failed").await;
+        project.root.expect("up --rehearse", Exit::Failed).await;
         assert_eq!(project.digests(), "a");
 
         project.node.fakes.containers.script("app", Script::default());

@@ -3,29 +3,39 @@
 use mill_api::plan::{Warning, WarningCode};
 use mill_drivers::images::{ImageChange, MovedData};
 use mill_fsm::Cluster;
-use mill_model::{ProjectSpec, ServiceSpec};
+use mill_model::{ContainerSpec, ProjectSpec, ServiceSpec};
 use mill_views::plan::Notes;
 
-use super::image_settings::settings;
+use super::image_settings::{readable, settings};
 use crate::server::Server;
 
-/// Compares each image with the one that last had the data, also if the service was removed or renamed since.
+/// Compares each container with the one that last had its data, also if that service was removed or renamed since.
 pub(super) async fn of(server: &Server, cluster: &Cluster, target: &ProjectSpec) -> Notes {
     let earlier = cluster.storage_of(&target.name).users;
+    let last = cluster.last_spec(&target.name);
     let is_removed = |old: &&ServiceSpec| target.workloads().all(|(name, ..)| *name != old.name);
     let mut notes = Notes::new();
     for (name, after, _) in target.workloads() {
-        let mut removed = earlier.services.iter().filter(is_removed);
-        let renamed = || removed.find(|old| old.container.image.repository == after.image.repository);
-        let Some(before) = earlier.service(name).or_else(renamed) else { continue };
-        if before.container.image.digest == after.image.digest {
+        let renamed =
+            || earlier.services.iter().filter(is_removed).find(|old| shares_storage(&old.container, after));
+        let Some(mut before) = earlier.service(name).or_else(renamed).cloned() else { continue };
+        // The record of the storage has no other settings.
+        let deployed = last.iter().flat_map(ProjectSpec::workloads).find(|(own, ..)| **own == before.name);
+        let known = deployed.map_or(after, |(_, container, _)| container);
+        before.container.env.clone_from(&known.env);
+        before.container.options.workdir.clone_from(&known.options.workdir);
+        let has_same_settings = before.container.image.digest == after.image.digest
+            && known.env.iter().all(|old| after.env.iter().any(|new| new.name == old.name))
+            && before.container.mount_paths().all(|old| after.mount_paths().any(|new| new == old));
+        // A plan doesn't know an image that is still to be built.
+        if has_same_settings || readable(server, after.image.clone()).is_none() {
             continue;
         }
 
         let successor = ServiceSpec::new(name.clone(), after.image.clone());
         // An image whose settings can't be read can't be pulled either.
         let Some((_, Ok(new))) = settings(server, [&successor].into_iter()).await.pop() else { continue };
-        let old = settings(server, [before].into_iter()).await.pop().and_then(|(_, old)| old.ok());
+        let old = settings(server, [&before].into_iter()).await.pop().and_then(|(_, old)| old.ok());
         let change = ImageChange { before: &before.container, after, old: old.as_ref(), new: &new };
         if let Some(moved) = change.moved_data() {
             notes.entry(name.clone()).or_default().push(warning(&moved));
@@ -34,10 +44,17 @@ pub(super) async fn of(server: &Server, cluster: &Cluster, target: &ProjectSpec)
     notes
 }
 
+fn shares_storage(old: &ContainerSpec, new: &ContainerSpec) -> bool {
+    old.writes_mount_of(new)
+        || old.persistent_volumes().any(|old| new.persistent_volumes().any(|it| it.name == old.name))
+}
+
 fn warning(MovedData { from, to }: &MovedData) -> Warning {
-    Warning::new(
-        WarningCode::DataDetached,
-        format!("its data is in {}, but the new image expects it in {}", from.display(), to.display()),
-        "keep the present image, or follow the new one's release notes to move the data",
-    )
+    let message = if from == to {
+        format!("its data is in {}, and the new mounts put other files there", from.display())
+    } else {
+        format!("its data is in {}, but the new image expects it in {}", from.display(), to.display())
+    };
+    let hint = "keep the present image, mounts and variables, or first move the data as the image's release notes say";
+    Warning::new(WarningCode::DataDetached, message, hint)
 }

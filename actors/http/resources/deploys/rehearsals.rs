@@ -27,6 +27,8 @@ async fn begin(Call { server, caller, cluster, .. }: Call, request: DeployReques
     if cluster.level < REHEARSALS {
         return Err(not_proposed(ProposeError::Level { needs: REHEARSALS, level: cluster.level }));
     }
+    // A rehearsal is the way to find out about such an image.
+    let request = DeployRequest { skips_refused_images: false, ..request };
     let wanted = Box::pin(submit::dry_run(&server, &caller, request)).await?;
     let project = wanted.target.name.clone();
     let snapshots = match cluster.backup_store {
