@@ -4,9 +4,14 @@
 //! A program that runs may survive a full disk, but can't start on one, and neither can its earlier version. A stop-first step
 //! stops a replica only when the node reports the new image as ready, so the check is part of that report.
 
+use std::time::Duration;
+
+use mill_control::prefetch::Shortage;
 use mill_drivers::gauges::{Gauge, Place, Resource};
-use mill_fsm::{Change, Cluster};
-use mill_model::{AllocId, Failure, ImageRef, NodeName, Workload};
+use mill_drivers::node_drivers::Drivers;
+use mill_fsm::{Alloc, Change, Cluster, Deploy};
+use mill_model::{AllocId, ContainerSpec, ImageRef, NodeName, Phase, ServiceSpec, VolumeId, Workload};
+use tokio::time::timeout;
 
 use crate::alloc::AllocContext;
 
@@ -16,35 +21,71 @@ const START_BYTES: u64 = 32 << 20;
 /// Inodes for the same files.
 const START_INODES: u64 = 100;
 
-/// The replicas of this node that a deploy replaces with one image.
-#[derive(Default)]
-struct Replacements {
-    /// The places to which their successors write.
-    places: Vec<Place>,
-    /// Those whose own files are deleted when they stop. A restart is the remedy if they have filled the disk.
+/// The leader's order can arrive before the log entry of its deploy. That takes a round trip, unless the leader has gone.
+const CATCH_UP_MAX: Duration = Duration::from_secs(2);
+
+/// A running service that a deploy replaces, with its sidecars. A successor may come to this node from another.
+struct Replacement {
+    service: Workload,
+    containers: Vec<ContainerSpec>,
+    /// The replicas whose own files are deleted when they stop. Their replacement is the remedy if they have filled the disk.
     freeing: Vec<AllocId>,
 }
 
-pub(super) async fn check(home: &AllocContext, image: &ImageRef) -> Result<(), Failure> {
-    let Replacements { mut places, freeing } = replacements(&home.cluster.borrow(), &home.node, image);
-    if places.is_empty() {
-        return Ok(());
-    }
-    let drivers = &home.drivers;
-    places.extend(drivers.images.disk().await.map(|disk| Place::Path(disk.path)));
-    let gauges = drivers.gauges.disks(places).await;
-    let Some(full) = gauges.iter().find(|gauge| is_exhausted(gauge)) else { return Ok(()) };
+pub(super) async fn shortages(home: &AllocContext, image: &ImageRef) -> Vec<Shortage> {
+    // With an older state the check finds less, and the step goes on unchecked.
+    let _ = timeout(CATCH_UP_MAX, (home.catch_up)()).await;
+    let replacements = replacements(&home.cluster.borrow(), &home.node, image);
 
-    let layers = drivers.containers.disk_use().await.into_iter().map(|(name, bytes)| (name.alloc, bytes));
-    let scratch = drivers.scratch.used().await.unwrap_or_default();
-    let freed: u64 =
-        layers.chain(scratch).filter(|(id, _)| freeing.contains(id)).map(|(_, bytes)| bytes.0).sum();
-    if freed >= START_BYTES {
-        return Ok(());
+    let mut shortages = vec![];
+    for replacement in replacements {
+        let mut resource = full_mount(&home.drivers, &replacement).await;
+        if resource.is_none() {
+            resource = full_disk(&home.drivers, &replacement).await;
+        }
+        shortages.extend(resource.map(|resource| Shortage { service: replacement.service, resource }));
     }
-    Err(Failure::Runtime {
-        detail: format!("too little is left of the {} to start a container", full.resource),
-    })
+    shortages
+}
+
+/// Checks the volumes that have a size, unless the deploy raises that.
+async fn full_mount(drivers: &Drivers, replacement: &Replacement) -> Option<String> {
+    for mount in
+        replacement.containers.iter().flat_map(ContainerSpec::persistent_volumes).filter(|it| !it.read_only)
+    {
+        let id = VolumeId::new(&replacement.service.project, &mount.name);
+        let Some(status) = drivers.volumes.status(&id).await else { continue };
+        let Some((size, free)) = status.size.zip(status.free) else { continue };
+        let is_full = free.0 < START_BYTES.min(size.0 / 100) || status.inodes_percent >= 100;
+        if is_full && mount.size() <= Some(size) {
+            return Some(format!("volume {id}, which needs a larger `size`"));
+        }
+    }
+    None
+}
+
+async fn full_disk(drivers: &Drivers, replacement: &Replacement) -> Option<String> {
+    // A file system is named after the first of its places, so those of the layers come first.
+    let mut of_layers = vec![Place::DataDirectory];
+    of_layers.extend(drivers.images.disk().await.map(|disk| Place::Path(disk.path)));
+    let mut places = of_layers.clone();
+    for container in &replacement.containers {
+        if container.persistent_volumes().any(|it| it.size().is_none()) || container.has_anonymous_volumes() {
+            places.push(Place::Volumes);
+        }
+        places.extend(container.writable_mounts().map(|mount| Place::Path(mount.source.clone().into())));
+    }
+
+    for full in drivers.gauges.disks(places).await.into_iter().filter(is_exhausted) {
+        let holds_layers =
+            matches!(&full.resource, Resource::DiskSpace(place, _) if of_layers.contains(place));
+        if !holds_layers
+            || freed_bytes(drivers, &replacement.freeing).await < START_BYTES.min(full.limit / 100)
+        {
+            return Some(full.resource.to_string());
+        }
+    }
+    None
 }
 
 fn is_exhausted(gauge: &Gauge) -> bool {
@@ -52,29 +93,49 @@ fn is_exhausted(gauge: &Gauge) -> bool {
     gauge.free() < needed.min(gauge.limit / 100)
 }
 
-fn replacements(cluster: &Cluster, node: &NodeName, image: &ImageRef) -> Replacements {
-    let mut found = Replacements::default();
-    let here = cluster.node_named(node).map(|node| node.facts.id);
-    for deploy in cluster.deploys.values().filter(|deploy| deploy.is_active()) {
-        for spec in deploy.target.services.iter().filter(|spec| spec.container.image == *image) {
-            let is_replaced = deploy.steps.get(&spec.name).is_some_and(|step| step.change == Change::Replace);
-            let workload = Workload { project: deploy.project.clone(), name: spec.name.clone() };
-            let replicas = cluster.allocs_of(&workload).filter(|it| it.is_live() && Some(it.node) == here);
-            let replicas: Vec<AllocId> = replicas.map(|alloc| alloc.id.clone()).collect();
-            if !is_replaced || !spec.stops_first() || replicas.is_empty() {
-                continue;
-            }
+async fn freed_bytes(drivers: &Drivers, allocs: &[AllocId]) -> u64 {
+    let layers = drivers.containers.disk_use().await.into_iter().map(|(name, bytes)| (name.alloc, bytes));
+    let scratch = drivers.scratch.used().await.unwrap_or_default();
+    layers.chain(scratch).filter(|(id, _)| allocs.contains(id)).map(|(_, bytes)| bytes.0).sum()
+}
 
-            let container = &spec.container;
-            found.places.push(Place::DataDirectory);
-            if container.persistent_volumes().next().is_some() || container.has_anonymous_volumes() {
-                found.places.push(Place::Volumes);
-            }
-            found.places.extend(container.writable_mounts().map(|it| Place::Path(it.source.clone().into())));
-            if !container.options.keep_writes {
-                found.freeing.extend(replicas);
-            }
-        }
+fn replacements(cluster: &Cluster, node: &NodeName, image: &ImageRef) -> Vec<Replacement> {
+    let mut found = vec![];
+    for deploy in cluster.deploys.values().filter(|deploy| deploy.is_active()) {
+        let services = deploy.target.services.iter().filter(|spec| spec.container.image == *image);
+        found.extend(services.filter_map(|spec| replacement(cluster, node, deploy, spec)));
     }
     found
+}
+
+fn replacement(
+    cluster: &Cluster,
+    node: &NodeName,
+    deploy: &Deploy,
+    spec: &ServiceSpec,
+) -> Option<Replacement> {
+    let next = deploy.steps.get(&spec.name).filter(|step| step.change == Change::Replace)?.to?.version.hash;
+    let here = cluster.node_named(node)?.facts.id;
+    let service = Workload { project: deploy.project.clone(), name: spec.name.clone() };
+    // A replica that is down has nothing to lose, and the deploy may be its fix.
+    let runs =
+        |alloc: &&Alloc| matches!(alloc.status.phase, Phase::Running | Phase::Healthy | Phase::Unhealthy);
+    let replicas: Vec<&Alloc> = cluster.allocs_of(&service).map(AsRef::as_ref).filter(runs).collect();
+    let members = || {
+        deploy
+            .target
+            .services
+            .iter()
+            .filter(|it| it.container.network_owner().unwrap_or(&it.name) == &spec.name)
+    };
+    if replicas.is_empty() || !members().any(ServiceSpec::stops_first) {
+        return None;
+    }
+
+    let freeing = replicas.iter().filter(|alloc| alloc.node == here && !cluster.inherits_layer(alloc, next));
+    Some(Replacement {
+        containers: members().map(|member| member.container.clone()).collect(),
+        freeing: freeing.map(|alloc| alloc.id.clone()).collect(),
+        service,
+    })
 }

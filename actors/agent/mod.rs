@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mill_control::dispatch::{Ack, Inventory, NodeEvent, Order, Refusal};
 use mill_control::node::{AgentCore, Effect};
-use mill_control::prefetch::PrefetchReport;
+use mill_control::prefetch::{PrefetchReport, Shortage};
 use mill_drivers::sockets::PortFilter;
 use mill_model::limits::{DECLARED_PORTS, MAPPED_PORTS};
 use mill_model::ports::MappedPort;
@@ -95,7 +95,7 @@ pub enum Msg {
     Fetched {
         /// For which errand.
         errand: u64,
-        result: Result<Result<(), Failure>, TaskPanicked>,
+        result: Result<Result<Vec<Shortage>, Failure>, TaskPanicked>,
     },
     /// The pause after a fetch that failed is over.
     FetchAgain {

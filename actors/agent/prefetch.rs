@@ -1,6 +1,7 @@
 //! Images that the leader wants here before allocs need them.
 
 use mill_control::dispatch::NodeEvent;
+use mill_control::prefetch::Shortage;
 use mill_model::{Failure, ImageRef};
 use tracing::{debug, info};
 
@@ -24,7 +25,7 @@ impl Agent {
         let home = self.home.clone();
         let get = async move {
             images::get(&images, &image, &timings).await?;
-            disk_check::check(&home, &image).await
+            Ok(disk_check::shortages(&home, &image).await)
         };
         let task = ctx.spawn_task("fetch", get, move |result| Msg::Fetched { errand, result });
         self.errands.insert(errand, Prefetch::Asked(task));
@@ -39,9 +40,10 @@ impl Agent {
         &mut self,
         ctx: &ActorContext<Self>,
         errand: u64,
-        result: Result<(), Failure>,
+        result: Result<Vec<Shortage>, Failure>,
     ) -> Result<(), Crash> {
         self.errands.remove(&errand);
+        let result = result.map(|shortages| self.node.note_shortages(errand, shortages));
         let effect = self.node.fetched(errand, result);
         self.tell_of_images();
         self.carry_out(ctx, effect)

@@ -16,8 +16,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use mill_fsm::Cluster;
-use mill_model::{DeployId, ImageRef, NodeId, Phase, Timestamp};
+use mill_fsm::{Cluster, Node, StepReason};
+use mill_model::{DeployId, Failure, ImageRef, NodeId, Phase, Timestamp, Workload};
 use mill_scheduler::ReplicaFailure;
 use serde::{Deserialize, Serialize};
 
@@ -74,6 +74,17 @@ pub struct PrefetchStatus {
     /// For which deploy.
     pub deploy: DeployId,
     pub state: PrefetchState,
+    /// The services with this image whose next replicas couldn't start on the node.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub shortages: Vec<Shortage>,
+}
+
+/// A lack of disk space or inodes that a running replica survives, and its successor wouldn't.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Shortage {
+    pub service: Workload,
+    /// Names the resource and its place.
+    pub resource: String,
 }
 
 /// Progress of a node in fetching an image.
@@ -102,6 +113,20 @@ impl PrefetchTracker {
     pub fn heard(&self, node: NodeId, image: &ImageRef, deploy: DeployId) -> Option<&PrefetchState> {
         let fetch = self.said.get(&node)?.get(image)?;
         (fetch.deploy >= deploy).then_some(&fetch.state)
+    }
+
+    /// Returns the reason why a deploy must not stop a service's replica on a node.
+    pub fn shortage(
+        &self,
+        node: &Node,
+        service: &Workload,
+        image: &ImageRef,
+        deploy: DeployId,
+    ) -> Option<StepReason> {
+        let fetch = self.said.get(&node.facts.id)?.get(image).filter(|fetch| fetch.deploy >= deploy)?;
+        let Shortage { resource, .. } = fetch.shortages.iter().find(|it| it.service == *service)?;
+        let detail = format!("too little is left of the {resource}");
+        Some(StepReason::FetchFailed { node: node.facts.name.clone(), failure: Failure::Runtime { detail } })
     }
 
     /// The same for all images of a container: the state of the first one that isn't on the node.

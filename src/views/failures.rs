@@ -1,7 +1,7 @@
 //! Suggests remedies for failures.
 
 use mill_fsm::{Cluster, Deploy, Obstacle, Step, StepReason};
-use mill_model::{AllocId, Failure, ProjectName, VolumeId};
+use mill_model::{AllocId, Failure, NodeName, ProjectName, VolumeId};
 use mill_scheduler::{NodeMismatch, NodeUnavailable, Unplaceable};
 
 /// Describes the result of the check that made an alloc unhealthy, in words that follow "unhealthy". A node of an
@@ -50,12 +50,9 @@ pub fn step_hint(cluster: &Cluster, deploy: &Deploy, step: &Step) -> Option<Stri
             );
             (hint(failure, Some(alloc)), has_run || is_for_memory(failure))
         }
-        StepReason::FetchFailed { node, failure: Failure::Runtime { .. } } => (
-            format!(
-                "the running version wasn't stopped. Free disk space on {node}, and deploy again; `mill status` shows what takes it"
-            ),
-            false,
-        ),
+        StepReason::FetchFailed { node, failure: Failure::Runtime { .. } } => {
+            (full_disk_hint(node, step), false)
+        }
         StepReason::FetchFailed { failure, .. } => (hint(failure, None), false),
         StepReason::Deadline { obstacle: Some(Obstacle::NoPlace { .. }), .. } => (
             "reserve fewer resources or add capacity: `mill nodes` shows the free capacity, and \
@@ -80,6 +77,9 @@ pub fn step_hint(cluster: &Cluster, deploy: &Deploy, step: &Step) -> Option<Stri
         {
             (hint(failure, None), false)
         }
+        StepReason::RollbackFailed { cause, .. } if matches!(**cause, StepReason::FetchFailed { .. }) => {
+            ("the new version hasn't run; deploy again when the cause is fixed".to_owned(), false)
+        }
         StepReason::RollbackFailed { .. } => (failed_rollback_hint(deploy, step), false),
         StepReason::Regression(_) => (
             format!("`mill logs {}/{} --all` shows the logs of both versions", deploy.project, step.name),
@@ -96,6 +96,14 @@ pub fn step_hint(cluster: &Cluster, deploy: &Deploy, step: &Step) -> Option<Stri
          initialized data: to start with an empty volume, run `mill volume delete {volume}` before \
          the next deploy"
     ))
+}
+
+fn full_disk_hint(node: &NodeName, step: &Step) -> String {
+    let name = &step.name;
+    format!(
+        "its replica keeps running. Free disk space on {node}, and try again. If it can start without that, first run \
+         `mill stop {name}`, or `mill down {name}` to delete the container's own files too"
+    )
 }
 
 fn failed_rollback_hint(deploy: &Deploy, step: &Step) -> String {

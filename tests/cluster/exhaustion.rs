@@ -33,31 +33,48 @@ fn any_node_reports_a_limit_that_is_near_and_a_pending_reboot() {
 
 #[test]
 fn deploy_and_restart_on_a_full_disk_leave_the_database_running() {
-    run_test(async || {
-        let node = only_node().await;
-        let root = Client::on_node(&node);
-        let write = |version: u32| {
-            let db = format!(
-                "{{image: registry.test/db:v1, volumes: ['data:/db'], environment: {{V: {version}}}}}"
-            );
-            root.write("compose.yaml", &format!("services: {{db: {db}}}\nvolumes: {{data: {{}}}}"));
-        };
-        write(1);
-        root.expect("up", Exit::Ok).await;
-        let running = node.fakes.containers.running();
+    const DB: &str = "image: registry.test/db:v1, environment: {V: VERSION}";
+    for services in [
+        format!("db: {{{DB}, volumes: ['data:/db']}}"),
+        format!("db: {{{DB}, deploy: {{mode: global, update_config: {{order: stop-first}}}}}}"),
+        format!(
+            "db: {{{DB}}}, beside: {{image: registry.test/a:v1, network_mode: 'service:db', volumes: ['data:/db']}}"
+        ),
+    ] {
+        run_test(async || {
+            let node = only_node().await;
+            let root = Client::on_node(&node);
+            let write = |version: &str| {
+                let services = services.replace("VERSION", version);
+                root.write(
+                    "compose.yaml",
+                    &format!(
+                        "services: {{{services}}}
+volumes: {{data: {{}}}}"
+                    ),
+                );
+            };
+            write("1");
+            root.expect("up", Exit::Ok).await;
+            let running = node.fakes.containers.running();
 
-        node.fakes.gauges.fill_disk(true);
-        write(2);
-        for line in ["up", "restart db"] {
-            let outcome = root.run(line).await;
-            assert!(outcome.exit != Exit::Ok && outcome.text.contains("Free disk space"), "{}", outcome.text);
-            assert_eq!(node.fakes.containers.running(), running);
-        }
+            node.fakes.gauges.fill_disk(true);
+            write("2");
+            for line in ["up", "restart db"] {
+                let outcome = root.run(line).await;
+                assert!(
+                    outcome.exit != Exit::Ok && outcome.text.contains("Free disk space"),
+                    "{}",
+                    outcome.text
+                );
+                assert_eq!(node.fakes.containers.running(), running, "{line}: {services}");
+            }
 
-        node.fakes.gauges.fill_disk(false);
-        root.expect("up", Exit::Ok).await;
-        assert_ne!(node.fakes.containers.running(), running);
-    });
+            // The hint names this way.
+            root.expect("stop", Exit::Ok).await;
+            root.expect("up", Exit::Ok).await;
+        });
+    }
 }
 
 #[test]

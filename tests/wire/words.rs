@@ -167,7 +167,10 @@ fn news() -> Vec<NodeEvent> {
     let failing = ReplicaFailure { failures: 2, last: Failure::Vanished };
     let states = [PrefetchState::UnderWay, PrefetchState::Here, PrefetchState::Failing(failing)];
     let images = states.into_iter().enumerate().map(|(number, state)| {
-        (format!("r.test/app:v{number}").parse().unwrap(), PrefetchStatus { deploy: DeployId(4), state })
+        (
+            format!("r.test/app:v{number}").parse().unwrap(),
+            PrefetchStatus { deploy: DeployId(4), state, shortages: vec![] },
+        )
     });
     let statuses = phases.chain(ends).collect();
     vec![NodeEvent::Statuses(Batch { sequence: 8, statuses }), NodeEvent::Images(images.collect())]

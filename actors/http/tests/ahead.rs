@@ -46,7 +46,8 @@ fn fetching(image: &str, deploy: DeployId, state: PrefetchState, bytes_done: Opt
         unpacked: false,
     };
     let pull = bytes_done.map(|done| Pull { layers: vec![layer(done)], trouble: None });
-    let fetched = PrefetchReport::from([(image.clone(), PrefetchStatus { deploy, state })]);
+    let fetched =
+        PrefetchReport::from([(image.clone(), PrefetchStatus { deploy, state, shortages: vec![] })]);
     LocalStatus {
         pulls: pull
             .map(|pull| (image.untagged(), mill_actors::backend::pulling(&pull)))

@@ -195,7 +195,7 @@ impl World {
         let fetch = |(image, deploy): (&ImageRef, &DeployId)| {
             let known = self.fetched.iter().find(|(name, _)| image.to_string().contains(name));
             let state = known.map_or(PrefetchState::Here, |(_, state)| state.clone());
-            (image.clone(), PrefetchStatus { deploy: *deploy, state })
+            (image.clone(), PrefetchStatus { deploy: *deploy, state, shortages: vec![] })
         };
         let said = fetches.iter().map(|(node, images)| (*node, images.iter().map(fetch).collect())).collect();
         let fetching = PrefetchTracker { said, asked: fetches };

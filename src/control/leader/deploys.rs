@@ -201,7 +201,8 @@ impl<'a> DeployContext<'a, '_, '_> {
     }
 
     fn rolling_on_each_node(&mut self, step: &Step, update: &Update, rollouts: NodeRollouts<'_>) {
-        if let Some(reason) = self.must_turn_back(step, update).or_else(|| rollouts.failure()) {
+        let failure = || rollouts.failure().or_else(|| rollouts.shortage(self.facts, self.deploy.id));
+        if let Some(reason) = self.must_turn_back(step, update).or_else(failure) {
             return self.advance(step, StepState::RollingBack, Some(reason));
         }
         if rollouts.is_done() {

@@ -137,6 +137,11 @@ impl DeployContext<'_, '_, '_> {
             // A replica that no node could replace keeps running, whatever happens to the deploy.
             let Some(node) = node else { continue };
             want(&mut self.decision.fetches, node, container, self.deploy.id);
+            let shortage =
+                |node| self.facts.fetching.shortage(node, wanted.workload, &container.image, self.deploy.id);
+            if let Some(reason) = cluster.nodes.get(&node).and_then(shortage) {
+                return Err(reason);
+            }
             match self.facts.fetching.heard_of_all(node, container, self.deploy.id) {
                 Some(PrefetchState::Here) => admitted.push(stop),
                 Some(PrefetchState::Failing(failing)) if failing.is_final() => {

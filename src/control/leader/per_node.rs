@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use mill_fsm::{Alloc, Cluster, Command, Runnable, StepReason, StopReason, Target};
 use mill_model::spec::UpdateOrder;
-use mill_model::{AllocId, NodeId, ServiceSpec, Workload};
+use mill_model::{AllocId, DeployId, NodeId, ServiceSpec, Workload};
 use mill_scheduler::{Action, CandidateNodes, Health, Request, Rollout, RolloutStatus};
 
 use super::handover::must_stop_first;
@@ -92,6 +92,16 @@ impl<'a> NodeRollouts<'a> {
         })
     }
 
+    /// Returns the reason why a node couldn't start the replica that it is about to stop.
+    pub(super) fn shortage(&self, facts: &LeaderInput<'_>, deploy: DeployId) -> Option<StepReason> {
+        let image = &self.wanted.runnable.container().image;
+        let waiting =
+            self.rollouts.iter().filter(|(_, it)| it.order == UpdateOrder::StopFirst && is_untouched(it));
+        waiting
+            .filter_map(|(node, _)| facts.cluster.nodes.get(node))
+            .find_map(|node| facts.fetching.shortage(node, self.wanted.workload, image, deploy))
+    }
+
     /// Leaves out the stop-first nodes that don't have the new image yet, so that their replicas go on until then.
     pub(super) fn awaiting_images(mut self, facts: &LeaderInput<'_>, cause: RolloutCause) -> Self {
         let container = self.wanted.runnable.container();
@@ -99,11 +109,14 @@ impl<'a> NodeRollouts<'a> {
             .cluster
             .allocs_of(self.wanted.workload)
             .all(|alloc| !alloc.is_live() || alloc.version.hash == self.wanted.version.hash);
+        let is_asked = |node: &NodeId| {
+            facts.fetching.asked.get(node).is_some_and(|it| it.contains_key(&container.image))
+        };
         self.rollouts.retain(|node, rollout| {
             let state = || facts.fetching.heard_of_all(*node, container, cause.deploy);
             rollout.order == UpdateOrder::StartFirst
                 || !is_untouched(rollout)
-                || is_restart
+                || is_restart && !is_asked(node)
                 || state() == Some(&PrefetchState::Here)
         });
         self

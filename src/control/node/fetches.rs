@@ -7,7 +7,7 @@ use mill_model::{DeployId, Digest, Failure, ImageRef};
 use mill_scheduler::ReplicaFailure;
 
 use super::{AgentCore, Effect};
-use crate::prefetch::{PrefetchPlan, PrefetchReport, PrefetchState, PrefetchStatus};
+use crate::prefetch::{PrefetchPlan, PrefetchReport, PrefetchState, PrefetchStatus, Shortage};
 
 /// Wanted images, each with its progress.
 #[derive(Debug, Default)]
@@ -48,7 +48,7 @@ impl PrefetchQueue {
     fn begin(&mut self, image: &ImageRef, deploy: DeployId) -> Effect {
         self.last = self.last.saturating_add(1);
         let errand = self.last;
-        let fetch = PrefetchStatus { deploy, state: PrefetchState::UnderWay };
+        let fetch = PrefetchStatus { deploy, state: PrefetchState::UnderWay, shortages: vec![] };
         self.wanted.insert(image.clone(), Entry { errand, fetch });
         Effect::Fetch { errand, image: image.clone() }
     }
@@ -91,6 +91,13 @@ impl AgentCore {
         entry.fetch.state = state;
         self.errands.news = true;
         effect
+    }
+
+    /// Adds the result of the disk check to the next report of an image.
+    pub fn note_shortages(&mut self, errand: u64, shortages: Vec<Shortage>) {
+        if let Some((_, entry)) = self.errands.find(errand) {
+            entry.fetch.shortages = shortages;
+        }
     }
 
     /// The pause after a failure is over. What was said of it stays said until there is better news.

@@ -5,6 +5,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use async_trait::async_trait;
+use rustix::fs::StatVfsMountFlags;
 use rustix::process::getrlimit;
 
 use super::{Gauge, Gauges, Place, Resource};
@@ -103,8 +104,13 @@ fn of_disks(data: &Path, places: Vec<Place>) -> Vec<Gauge> {
         }
         devices.push(metadata.dev());
 
+        let Ok(stat) = rustix::fs::statvfs(&path) else { continue };
+        // An ISO or a squashfs is always full.
+        if stat.f_flag.contains(StatVfsMountFlags::RDONLY) {
+            continue;
+        }
         // Btrfs has no fixed number of inodes, and reports 0.
-        let inodes = rustix::fs::statvfs(&path).map_or(0, |stat| stat.f_files);
+        let inodes = stat.f_files;
         let used = inodes.saturating_sub(disk.inodes_free);
         gauges.push(Gauge { resource: Resource::Inodes(path.clone()), used, limit: inodes });
         let used = disk.size.0.saturating_sub(disk.free.0);

@@ -217,7 +217,7 @@ impl World {
             known.map_or(PrefetchState::Here, |(_, state)| state.clone())
         };
         let fetch = |(image, deploy): (&mill_model::ImageRef, &DeployId)| {
-            (image.clone(), PrefetchStatus { deploy: *deploy, state: state(image) })
+            (image.clone(), PrefetchStatus { deploy: *deploy, state: state(image), shortages: vec![] })
         };
         let said = fetches.iter().map(|(node, images)| (*node, images.iter().map(fetch).collect())).collect();
         let fetching = PrefetchTracker { said, asked: fetches };
