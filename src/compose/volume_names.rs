@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mill_config::authoring::likeness;
+use mill_model::WorkloadName;
 use mill_model::names::VolumeName;
 
 use crate::Model;
@@ -89,6 +90,23 @@ impl Model {
             names.extend(volume.map(|volume| (key, volume)));
         }
         names
+    }
+
+    /// Lists the named volumes of the services that aren't selected.
+    pub fn volumes_of_unselected(&self) -> BTreeMap<WorkloadName, BTreeSet<VolumeName>> {
+        let names = self.volume_names();
+        let mut all: BTreeMap<WorkloadName, BTreeSet<VolumeName>> = BTreeMap::new();
+        for (key, service) in &self.left_out {
+            let Some(name) = likeness(key).and_then(|name| name.parse::<WorkloadName>().ok()) else {
+                continue;
+            };
+            for volume in
+                service.items("volumes").iter().filter_map(|mount| names.get(mount.text_at("source")))
+            {
+                all.entry(name.clone()).or_default().insert(volume.clone());
+            }
+        }
+        all
     }
 
     /// Mill's names of the volumes that have a `name`, by that name.

@@ -141,7 +141,7 @@ pub struct DeployedProject {
     /// True while the cluster has nodes of a version whose deploys have no `renew_volumes`. Those don't send this field.
     #[serde(default = "always")]
     pub lacks_renewals: bool,
-    /// True while the cluster has nodes of a version whose deploys have no `pinned` and `skips_refused_images`. Those don't send this field.
+    /// True while the cluster has nodes of a version whose deploys have no `pinned`, `skips_refused_images` and `kept_volumes`. Those don't send this field.
     #[serde(default = "always")]
     pub lacks_project_updates: bool,
     /// The ports that any project publishes in the range from which Mill chooses.

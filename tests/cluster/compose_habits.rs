@@ -18,13 +18,26 @@ fn new_service_can_share_the_volume_of_one_that_is_not_named() {
         write(&root, DB, "volumes: {data: {}}");
         root.expect("compose up -d", Exit::Ok).await;
 
+        // The worker would write beside a database that the file has taken off the volume.
+        let worker = "worker: {image: registry.test/worker:v1, volumes: ['data:/data'], scale: 2}";
+        write(
+            &root,
+            &format!("{}, {worker}", DB.replace("data:", "fresh:")),
+            "volumes: {data: {}, fresh: {}}",
+        );
+        root.expect("compose up -d worker", Exit::Failed).await;
+
         let changed = DB.replace("db:v1", "db:v2");
-        let worker = "worker: {image: registry.test/worker:v1, volumes: ['data:/data']}";
         write(&root, &format!("{changed}, {worker}"), "volumes: {data: {}}");
         let output = root.expect("compose up -d worker", Exit::Ok).await;
         assert!(output.contains("db") && output.contains("to share the volume"), "{output}");
-        assert_eq!(node.fakes.containers.running().len(), 2);
+        assert_eq!(node.fakes.containers.running().len(), 3);
         assert!(node.fakes.containers.started().iter().all(|it| it.image.tag.as_deref() != Some("v2")));
+
+        let running = node.fakes.containers.running();
+        write(&root, DB, "volumes: {data: {}}");
+        root.expect("compose up -d", Exit::Ok).await;
+        assert_eq!(node.fakes.containers.running(), running);
     });
 }
 

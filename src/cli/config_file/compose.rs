@@ -223,11 +223,15 @@ impl ComposeFiles {
             .secrets
             .iter()
             .map(|(name, secret)| (name.clone(), Value::new(secret.value.clone())));
+        let mut kept_volumes = project.model.volumes_of_unselected();
+        let is_supported = !project.model.deployed().lacks_project_updates;
+        kept_volumes.retain(|name, _| is_supported && project.conversion.kept.contains(name));
         let request = DeployRequest {
             files: contents.files,
             file_images: contents.images,
             secrets: secrets.collect(),
             keep: project.conversion.kept.clone(),
+            kept_volumes,
             origin: Some(ProjectOrigin {
                 domains: project.conversion.domains.clone(),
                 env_file: project.model.env_file_record(&project.conversion),

@@ -8,7 +8,7 @@ use mill_api::plan::{Warning, WarningCode};
 use mill_api::{ApiError, Code};
 use mill_fsm::{Change, Cluster, DeployKind, Outcome};
 use mill_model::names::VolumeName;
-use mill_model::{ProjectSpec, RunAction, ServiceSpec, WorkloadName};
+use mill_model::{ContainerSpec, ProjectSpec, RunAction, ServiceSpec, WorkloadName};
 use mill_views::plan::Notes;
 
 use super::images::containers_mut;
@@ -80,6 +80,7 @@ pub(super) fn add_kept(
             .hint("leave it out of the file, or of `keep`"));
     }
     let Some(last) = last else { return Ok(kept) };
+    let before = last.clone();
     let mut added = request.keep.clone();
     if request.only_actions {
         target.services.retain(|spec| request.actions.contains_key(&spec.name));
@@ -91,6 +92,7 @@ pub(super) fn add_kept(
     }
     target.services.extend(last.services.into_iter().filter(|spec| added.contains(&spec.name)));
     target.tasks.extend(last.tasks.into_iter().filter(|spec| added.contains(&spec.name)));
+    keep_sharing(target, &before, &added);
     if !request.no_recreate {
         share_volumes(target, request, notes);
     }
@@ -103,25 +105,37 @@ pub(super) fn add_kept(
         let first = complaints.list.first().map(|complaint| complaint.message.clone()).unwrap_or_default();
         ApiError::new(Code::Conflict, "these services are incompatible with the unchanged ones")
             .because(first)
-            .hint("deploy all of the project")
+            .hint("deploy all of the project, without `--no-recreate`; `--remove-orphans` removes the services that have left the file")
     })
 }
 
+/// Leaves a volume shared while a kept service still has it, such as one that was removed from the file.
+fn keep_sharing(target: &mut ProjectSpec, before: &ProjectSpec, kept: &BTreeSet<WorkloadName>) {
+    let shares = |container: &ContainerSpec, volume: &VolumeName| {
+        container.persistent_volumes().any(|mount| mount.name == *volume && mount.shared)
+    };
+    for (name, container) in containers_mut(target) {
+        for mount in container.volumes.iter_mut().filter(|mount| mount.is_persistent()) {
+            let users =
+                || before.workloads().filter(|(_, old, _)| shares(old, &mount.name)).map(|(user, ..)| user);
+            let stays_shared = users().any(|user| user == name) && users().any(|user| kept.contains(user));
+            mount.shared |= stays_shared;
+        }
+    }
+}
+
 /// Marks a kept service's volume as shared if a deployed one now mounts it too. Otherwise the file's services couldn't be deployed
-/// one at a time. A service that has left the file may be the same database under its earlier name, so it shares nothing.
+/// one at a time. A service to which the file no longer gives the volume shares nothing: the other one may be its successor.
 fn share_volumes(target: &mut ProjectSpec, request: &DeployRequest, notes: &mut Notes) {
     let deployed = target.workloads().filter(|(name, ..)| !request.keep.contains(*name));
     let mounts = deployed.flat_map(|(_, container, _)| container.persistent_volumes());
     let shared: Vec<VolumeName> =
         mounts.filter(|mount| mount.shared).map(|mount| mount.name.clone()).collect();
-    let is_in_file =
-        |name: &WorkloadName| request.origin.as_ref().is_some_and(|it| it.services.contains(name));
 
-    for (name, container) in
-        containers_mut(target).filter(|(name, _)| request.keep.contains(*name) && is_in_file(name))
-    {
+    for (name, container) in containers_mut(target).filter(|(name, _)| request.keep.contains(*name)) {
+        let Some(in_file) = request.kept_volumes.get(name) else { continue };
         let exclusive = container.volumes.iter_mut().filter(|it| it.is_persistent() && !it.shared);
-        for mount in exclusive.filter(|mount| shared.contains(&mount.name)) {
+        for mount in exclusive.filter(|mount| shared.contains(&mount.name) && in_file.contains(&mount.name)) {
             mount.shared = true;
             notes.entry(name.clone()).or_default().push(Warning::new(
                 WarningCode::Other,
