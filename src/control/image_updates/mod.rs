@@ -10,6 +10,6 @@ mod policy;
 mod tags;
 mod update;
 
-pub use policy::set_policies;
+pub use policy::{dependents, set_policies};
 pub use tags::{WatchedTag, watched_tags};
 pub use update::{Update, UpdateEffect, UpdateRefusal, pending_updates};

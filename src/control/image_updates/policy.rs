@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use mill_model::pushed_image::CLUSTER_REGISTRY;
 use mill_model::spec::UpdateAction;
-use mill_model::{ImageRef, ProjectSpec, TaskSpec, WorkloadName};
+use mill_model::{ImageRef, ProjectSpec, ServiceSpec, TaskSpec, WorkloadName};
 
 /// `pinned` has the services and tasks whose digests a user has named.
 pub fn set_policies(target: &mut ProjectSpec, pinned: &BTreeSet<WorkloadName>) {
@@ -31,10 +31,27 @@ pub fn set_policies(target: &mut ProjectSpec, pinned: &BTreeSet<WorkloadName>) {
         let Some(policy) = service.auto_update.as_mut().filter(|it| it.action == UpdateAction::Deploy) else {
             continue;
         };
-        let runs_with_it =
-            |task: &&TaskSpec| task.on_deploy == Some(true) || spec.needs(&service.name, &task.name);
+        let runs_with_it = |task: &&TaskSpec| follows(&spec, task, &service.name);
         policy.is_pinned = is_pinned(&service.container.image);
         policy.tasks =
             spec.tasks.iter().filter(has_own_tag).filter(runs_with_it).map(|it| it.name.clone()).collect();
     }
+}
+
+/// Lists the services that wait for a task, directly or through other tasks.
+pub fn dependents<'a>(project: &'a ProjectSpec, task: &WorkloadName) -> Vec<&'a ServiceSpec> {
+    let leads_to_it = |name: &WorkloadName| project.service(name).is_none() && project.needs(name, task);
+    project.services.iter().filter(|service| service.depends_on.iter().any(leads_to_it)).collect()
+}
+
+/// A migration must not move on without a service that uses its schema. If none waits for it, any without data of its own may.
+fn follows(project: &ProjectSpec, task: &TaskSpec, service: &WorkloadName) -> bool {
+    let is_updated =
+        |spec: &ServiceSpec| spec.auto_update.as_ref().is_some_and(|it| it.action == UpdateAction::Deploy);
+    let users = dependents(project, &task.name);
+    if users.is_empty() {
+        let mut stateless = project.services.iter().filter(|spec| !spec.container.is_stateful());
+        return task.on_deploy == Some(true) && stateless.all(is_updated);
+    }
+    users.iter().any(|user| user.name == *service) && users.into_iter().all(is_updated)
 }

@@ -112,3 +112,17 @@ fn rollback_names_the_service_that_keeps_its_new_version() {
         }
     });
 }
+
+#[test]
+fn migration_of_a_service_without_updates_follows_only_that_service() {
+    run_test(async || {
+        let project = Project::deployed(&SERVICES.replacen("DEPLOY, ", "", 1)).await;
+        project.push(&[("api", 'b'), ("migrate", 'b'), ("ui", 'c')]);
+        project.check().await;
+        assert_eq!(project.pushed(), "ui=c");
+
+        project.root.expect("rollback", Exit::Ok).await;
+        project.root.expect("up", Exit::Ok).await;
+        assert_eq!(project.pushed(), "api=b migrate=b");
+    });
+}

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use mill_actors::images::is_same_on_all_nodes;
 use mill_api::deploys::DeployRequest;
 use mill_api::plan::{Warning, WarningCode};
-use mill_control::image_updates::{WatchedTag, watched_tags};
+use mill_control::image_updates::{WatchedTag, dependents, watched_tags};
 use mill_fsm::Cluster;
 use mill_fsm::image_update::UpdateStage;
 use mill_model::{ImageRef, ProjectSpec, WorkloadName};
@@ -14,6 +14,8 @@ use tokio::time::timeout;
 
 use super::images::containers_mut;
 use crate::server::Server;
+
+const PULL_HINT: &str = "`mill up --pull always` deploys the newest images";
 
 /// Lists the services and tasks whose digests a user has named. `file` must not have the request's images yet.
 pub(super) fn pinned(
@@ -51,6 +53,7 @@ pub(super) async fn skip_refused_images(
 ) -> Notes {
     let mut notes = Notes::new();
     let project = target.name.clone();
+    let mut followers = vec![];
     for watched in watched_tags(cluster).iter().filter(|watched| watched.project.name == project) {
         let Some(newer) = watched.newer() else { continue };
         let reason = match &newer.stage {
@@ -66,7 +69,7 @@ pub(super) async fn skip_refused_images(
             continue;
         }
 
-        let followers = watched.project.task_images_following(&watched.tag);
+        followers.extend(watched.project.task_images_following(&watched.tag).into_iter().cloned());
         for (name, container) in containers_mut(target) {
             if container.image == watched.tag {
                 container.image =
@@ -78,15 +81,35 @@ pub(super) async fn skip_refused_images(
                             "keeping the current digest of {}: there is a newer one, but {reason}",
                             watched.tag
                         ),
-                        "`mill up --pull always` deploys it",
+                        PULL_HINT,
                     ));
                 }
-            } else if let Some(present) = followers.iter().find(|image| image.unpinned() == container.image) {
-                container.image = (*present).clone();
             }
         }
     }
+    keep_task_images(target, &followers, &mut notes);
     notes
+}
+
+/// A service that gets a new image needs the newest migration, whichever others stay.
+fn keep_task_images(target: &mut ProjectSpec, present: &[ImageRef], notes: &mut Notes) {
+    let spec = target.clone();
+    for task in &mut target.tasks {
+        let Some(image) = present.iter().find(|image| image.unpinned() == task.container.image) else {
+            continue;
+        };
+        let mut users = dependents(&spec, &task.name);
+        if users.is_empty() {
+            users.extend(spec.services.iter().filter(|service| !service.container.is_stateful()));
+        }
+        if users.iter().all(|user| notes.contains_key(&user.name)) {
+            let message =
+                format!("keeping the current digest of {}, as its services do", task.container.image);
+            notes
+                .insert(task.name.clone(), vec![Warning::new(WarningCode::ImageSkipped, message, PULL_HINT)]);
+            task.container.image = image.clone();
+        }
+    }
 }
 
 fn present_image(watched: &WatchedTag<'_>, name: &WorkloadName) -> Option<ImageRef> {
