@@ -50,8 +50,12 @@ pub(super) struct Patience<'a> {
 impl Patience<'_> {
     /// Returns the time for which a client may take nothing, after it has taken so many bytes.
     pub(super) fn after(&self, bytes: u64) -> Duration {
-        let earned = Duration::from_secs(bytes / BYTES_PER_SECOND_MIN).min(self.timings.visitor_pause_max);
-        self.timings.api_stalled_after + if self.is_scarce { Duration::ZERO } else { earned }
+        self.timings.api_stalled_after + self.earned_by(bytes)
+    }
+
+    pub(super) fn earned_by(&self, bytes: u64) -> Duration {
+        let most = if self.is_scarce { Duration::ZERO } else { self.timings.visitor_pause_max };
+        Duration::from_secs(bytes / BYTES_PER_SECOND_MIN).min(most)
     }
 }
 
@@ -67,6 +71,10 @@ pub(super) struct Delivery {
 impl Delivery {
     pub(super) const fn count(&mut self, bytes: usize) {
         self.written += bytes as u64;
+    }
+
+    pub(super) const fn written(&self) -> u64 {
+        self.written
     }
 
     /// Turns a blocked write into an error once the client has stalled.

@@ -244,7 +244,9 @@ impl<S: Transport> VisitorStream<S> {
         Some(match visitor.head_bytes.load(Ordering::Relaxed) {
             0 if self.is_parting && self.unsent.is_empty() => self.active + timings.visitor_parting,
             0 if !visitor.place.client.places().are_scarce() && visitor.has_spoken() => {
-                self.active + timings.visitor_idle
+                // A client that plays from its own buffer still sends window updates, which would meet a closed socket.
+                let buffered = if self.is_http2 { self.delivery.written() } else { 0 };
+                self.active + timings.visitor_idle + visitor.patience(timings).earned_by(buffered)
             }
             0 if visitor.has_spoken() => self.active + timings.api_head_deadline,
             _ => self.head_begun + timings.api_head_deadline,
