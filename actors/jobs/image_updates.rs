@@ -10,6 +10,7 @@ use mill_control::image_updates::{
 use mill_control::rehearsal::RehearsedDeploy;
 use mill_drivers::error_chain;
 use mill_fsm::image_update::{AUTHOR, ImageCheck, NewerImage, UpdateStage};
+use mill_fsm::level::PROJECT_UPDATES;
 use mill_fsm::rehearsal::Cause;
 use mill_fsm::{Author, Cluster, Command, DataCommand, DataRefusal, DeployKind, Rejected};
 use mill_model::limits::{PROBLEM_CHARS_MAX, VOLUME_REASON_CHARS_MAX};
@@ -174,7 +175,13 @@ impl ImageUpdates {
         Ok(())
     }
 
-    async fn record(&self, watched: &WatchedTag<'_>, check: ImageCheck) -> Result<(), JobError> {
+    async fn record(&self, watched: &WatchedTag<'_>, mut check: ImageCheck) -> Result<(), JobError> {
+        if let Some(newer) = &mut check.newer
+            && let UpdateStage::Suspect(reason) = &newer.stage
+            && self.context.node.cluster().level < PROJECT_UPDATES
+        {
+            newer.stage = UpdateStage::Refused(reason.clone());
+        }
         let command =
             Command::RecordImageCheck(watched.project.name.clone(), watched.tag.clone(), Box::new(check));
         self.context.log.propose(command).await?;

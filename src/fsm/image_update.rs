@@ -44,6 +44,8 @@ pub enum UpdateStage {
     Reported,
     /// It isn't deployed, for this reason. The next check decides again.
     Refused(String),
+    /// The same for a reason that lies in the image, so that other deploys skip it too.
+    Suspect(String),
     /// It waits until no other deploy is open.
     Waiting,
     BackingUp {

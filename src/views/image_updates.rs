@@ -27,7 +27,7 @@ pub(crate) fn warnings(cluster: &Cluster) -> Vec<Warning> {
         let exceptions = services_that_stay(&watched, &newer.to);
         match &newer.stage {
             UpdateStage::Reported => warnings.push(warning(Alarm::ImageUpdate, digest)),
-            UpdateStage::Refused(reason) => {
+            UpdateStage::Refused(reason) | UpdateStage::Suspect(reason) => {
                 warnings.push(warning(
                     Alarm::ImageUpdate,
                     format!("{digest}, and isn't deployed: {reason}{exceptions}"),

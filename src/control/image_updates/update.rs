@@ -57,6 +57,8 @@ pub enum UpdateRefusal {
     Unchecked(ImageRef),
     #[error("an update of several images or of a stopped service needs Mill 0.5 on all nodes")]
     Upgrading,
+    #[error("it needs `{0}`, which is stopped")]
+    StoppedDependency(WorkloadName),
     #[error("the project's maintenance page is on")]
     Maintenance,
     #[error("the project is moving between Docker and Mill")]
@@ -126,8 +128,9 @@ impl Update<'_> {
         if let Some(effect) = self.refuse_one_tag(cluster) {
             return Ok(Some(effect));
         }
-        let is_refused =
-            |it: &&WatchedTag<'_>| it.newer().is_some_and(|it| matches!(it.stage, UpdateStage::Refused(_)));
+        let is_refused = |it: &&WatchedTag<'_>| {
+            it.newer().is_some_and(|it| matches!(it.stage, UpdateStage::Refused(_) | UpdateStage::Suspect(_)))
+        };
         if let Some(refused) = checked_with_it().find(is_refused) {
             return Err(UpdateRefusal::HeldBy(refused.tag.clone()));
         }
@@ -176,6 +179,18 @@ impl Update<'_> {
         if cluster.level < PROJECT_UPDATES && (self.tags.len() > 1 || has_stopped_service) {
             return Err(UpdateRefusal::Upgrading);
         }
+        // The deploy would fail, and that would count against its images.
+        let (target, kept) = self.project.with_images(&self.images());
+        let stopped: Vec<&WorkloadName> = self.project.stopped_services().collect();
+        let starting = || {
+            target
+                .workloads()
+                .map(|(name, ..)| name)
+                .filter(|it| !kept.contains(*it) && !stopped.contains(it))
+        };
+        if let Some(needed) = stopped.iter().find(|other| starting().any(|name| target.needs(name, other))) {
+            return Err(UpdateRefusal::StoppedDependency((*needed).clone()));
+        }
         if self.project.maintenance.is_some() {
             return Err(UpdateRefusal::Maintenance);
         }
@@ -213,7 +228,14 @@ impl Update<'_> {
 
 impl From<UpdateRefusal> for UpdateStage {
     fn from(refusal: UpdateRefusal) -> Self {
-        Self::Refused(refusal.to_string())
+        match refusal {
+            UpdateRefusal::AlreadyTried(_)
+            | UpdateRefusal::HeldBy(_)
+            | UpdateRefusal::Rehearsal(_)
+            | UpdateRefusal::OtherSettings(_)
+            | UpdateRefusal::MovedData(_) => Self::Suspect(refusal.to_string()),
+            _ => Self::Refused(refusal.to_string()),
+        }
     }
 }
 

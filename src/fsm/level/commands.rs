@@ -22,7 +22,7 @@ use crate::backup::StoreSchedule;
 use crate::command::Command;
 use crate::deploy::{DeployKind, StepReason};
 use crate::domain::DomainChange;
-use crate::image_update::ImageCheck;
+use crate::image_update::{ImageCheck, UpdateStage};
 use crate::mirror::MirrorCommand;
 use crate::presence::Presence;
 use crate::{DataCommand, NewDeploy};
@@ -107,7 +107,9 @@ impl Command {
 }
 
 fn check_level(check: &ImageCheck) -> u32 {
-    let has_more = check.newer.iter().any(|it| !it.task_images.is_empty() || !it.same_as.is_empty());
+    let has_more = check.newer.iter().any(|it| {
+        !it.task_images.is_empty() || !it.same_as.is_empty() || matches!(it.stage, UpdateStage::Suspect(_))
+    });
     if has_more { PROJECT_UPDATES } else { AUTO_UPDATES }
 }
 

@@ -107,6 +107,7 @@ fn newer_to_message(newer: &NewerImage) -> pb::NewerImage {
     let stage = match &newer.stage {
         UpdateStage::Reported => None,
         UpdateStage::Refused(reason) => Some(Stage::Refused(reason.clone())),
+        UpdateStage::Suspect(reason) => Some(Stage::Suspect(reason.clone())),
         UpdateStage::Deployed => Some(Stage::Deployed(true)),
         UpdateStage::Waiting => Some(Stage::Waiting(true)),
         UpdateStage::BackingUp { since } => Some(Stage::BackingUpSinceMs(since.0)),
@@ -124,6 +125,7 @@ fn read_newer(message: pb::NewerImage) -> Result<NewerImage, Malformed> {
     let stage = match message.stage {
         None => UpdateStage::Reported,
         Some(Stage::Refused(reason)) => UpdateStage::Refused(reason),
+        Some(Stage::Suspect(reason)) => UpdateStage::Suspect(reason),
         Some(Stage::Deployed(_)) => UpdateStage::Deployed,
         Some(Stage::Waiting(_)) => UpdateStage::Waiting,
         Some(Stage::BackingUpSinceMs(since)) => UpdateStage::BackingUp { since: time(since) },

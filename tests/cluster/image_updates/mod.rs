@@ -270,6 +270,26 @@ fn application_is_not_updated_while_nothing_backs_up_its_database() {
         project.release('b').await;
         project.reports("image_update", "nothing backs up the bind mount /usr/share").await;
         assert_eq!(project.digests(), "a");
+
+        // That says nothing about the image.
+        project.root.expect("up", Exit::Ok).await;
+        assert_eq!(project.digests(), "b");
+    });
+}
+
+#[test]
+fn update_waits_for_a_stopped_dependency() {
+    run_test(async || {
+        let project =
+            Project::deployed("  web: {APP, DEPLOY, depends_on: [db]}\n  db: {image: registry.test/db:v1}")
+                .await;
+        project.root.expect("stop db", Exit::Ok).await;
+        project.release('b').await;
+        project.reports("image_update", "it needs `db`, which is stopped").await;
+
+        project.root.expect("start db", Exit::Ok).await;
+        project.check().await;
+        assert_eq!(project.digests(), "b");
     });
 }
 

@@ -57,8 +57,7 @@ pub(super) async fn skip_refused_images(
     for watched in watched_tags(cluster).iter().filter(|watched| watched.project.name == project) {
         let Some(newer) = watched.newer() else { continue };
         let reason = match &newer.stage {
-            UpdateStage::Refused(_) if watched.stage_by_settings().is_some() => continue,
-            UpdateStage::Refused(reason) => format!("`auto-update` hasn't deployed it: {reason}"),
+            UpdateStage::Suspect(reason) => format!("`auto-update` hasn't deployed it: {reason}"),
             UpdateStage::Deployed if cluster.open_deploys(&project).next().is_none() => {
                 "its automatic deploy was rolled back".to_owned()
             }

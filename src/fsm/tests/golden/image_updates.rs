@@ -20,9 +20,13 @@ pub(super) fn deploys_a_newer_image(author: &mut Author) {
     finish(author, &project);
 
     let backing_up = UpdateStage::BackingUp { since: Timestamp(4) };
-    for stage in
-        [UpdateStage::Reported, UpdateStage::Refused("no store".to_owned()), UpdateStage::Waiting, backing_up]
-    {
+    for stage in [
+        UpdateStage::Reported,
+        UpdateStage::Refused("no store".to_owned()),
+        UpdateStage::Suspect("it has failed".to_owned()),
+        UpdateStage::Waiting,
+        backing_up,
+    ] {
         let newer = Some(NewerImage::new(from.clone(), to.clone(), stage));
         let check =
             ImageCheck { at: Timestamp(4), failure: Some("status 429".to_owned()), newer, attempt: None };
