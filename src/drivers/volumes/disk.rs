@@ -19,7 +19,7 @@ use rustix::mount::UnmountFlags;
 use tracing::info;
 
 use super::image::Image;
-use super::programs::{rewrite, run};
+use super::programs::{enlarge, rewrite, run};
 use super::{Disk, VolumeError, VolumeStatus, stamp, system};
 use crate::{error_chain, files, mounts};
 
@@ -153,8 +153,8 @@ async fn prepare(disk: &Disk, grows: bool, is_damaged: bool) -> Result<(), Volum
     if disk.is_new && head == [0; HEAD_BYTES] {
         return run("mkfs.ext4", &["-q", "-m", "0"], &[device]).await.map(drop);
     }
-    rewrite("e2fsck", if grows || is_damaged { &["-f", "-p"] } else { &["-p"] }, device).await?;
-    if grows { rewrite("resize2fs", &[], device).await } else { Ok(()) }
+    rewrite("e2fsck", if is_damaged { &["-f", "-p"] } else { &["-p"] }, device).await?;
+    if grows { enlarge(device).await } else { Ok(()) }
 }
 
 fn check_size(device: &Path, size: Bytes) -> Result<(), VolumeError> {

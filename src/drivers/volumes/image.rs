@@ -28,7 +28,7 @@ use super::block::{OpenDevice, has_large_sectors};
 use super::loopback::{is_mounted, remove_lost_and_found};
 use super::mapped_image::{self, MappedImage};
 use super::mirror::{self, Mark};
-use super::programs::{rewrite, run};
+use super::programs::{enlarge, rewrite, run};
 use super::{VolumeError, VolumeStatus, system};
 use crate::{error_chain, files, host};
 
@@ -323,12 +323,12 @@ impl Image {
 
     /// `content` is its file, or a device with the same content.
     async fn check_and_grow(&self, content: &Path, is_damaged: bool) -> Result<(), VolumeError> {
-        // Without `-f` it takes no time unless the kernel has noted errors. resize2fs demands the whole check.
-        let options: &[&str] = if is_damaged || self.grows() { &["-f", "-p"] } else { &["-p"] };
+        // Without `-f` it takes no time unless the kernel has noted errors.
+        let options: &[&str] = if is_damaged { &["-f", "-p"] } else { &["-p"] };
         rewrite("e2fsck", options, content).await?;
         if self.grows() {
             let length = self.length()?;
-            rewrite("resize2fs", &[], content).await?;
+            enlarge(content).await?;
             // It cuts off a rest that is too short for a block group, and the next mount would enlarge it again.
             let file = File::options().write(true).open(&self.file);
             file.and_then(|file| file.set_len(length.0)).map_err(system("size", &self.file))?;

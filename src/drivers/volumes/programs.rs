@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io;
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::process::{Output, Stdio};
 
@@ -10,6 +11,9 @@ use crate::files;
 
 /// Bit of e2fsck's exit code: it has left errors (e2fsck(8)).
 const ERRORS_LEFT: i32 = 4;
+
+/// The offset of `s_free_inodes_count` (`struct ext4_super_block` in fs/ext4/ext4.h).
+const FREE_INODES_AT: u64 = 1024 + 0x10;
 
 /// Runs a program to its success, and returns its output.
 pub(super) async fn run(
@@ -42,6 +46,21 @@ pub(super) async fn rewrite(
         }
         _ => Err(failure(program, &[image], &output)),
     }
+}
+
+/// Enlarges the ext4 of an image or device that isn't mounted.
+pub(super) async fn enlarge(image: &Path) -> Result<(), VolumeError> {
+    // This replays the journal, and checks all only if the kernel has noted errors.
+    rewrite("e2fsck", &["-p"], image).await?;
+    let mut free_inodes = [0; 4];
+    let read = File::open(image).and_then(|file| file.read_exact_at(&mut free_inodes, FREE_INODES_AT));
+    read.map_err(system("read", image))?;
+    if u32::from_le_bytes(free_inodes) == 0 {
+        // A full check would need an inode for `lost+found`, and would leave the file system marked as damaged.
+        return rewrite("resize2fs", &["-f"], image).await;
+    }
+    rewrite("e2fsck", &["-f", "-p"], image).await?;
+    rewrite("resize2fs", &[], image).await
 }
 
 async fn output_of(

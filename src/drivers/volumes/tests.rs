@@ -139,6 +139,16 @@ async fn volume_grows_beside_its_users_if_the_kernel_lets_it_and_else_after_them
 }
 
 #[tokio::test]
+async fn volume_without_a_free_inode_grows() {
+    let disk = Disk::new();
+    disk.mount(8).await;
+    let files = (0..).take_while(|number| disk.write(&number.to_string(), 0).is_ok()).count();
+    disk.mount(32).await;
+    disk.write("another", 4).unwrap();
+    assert_eq!(fs::read_dir(&disk.point).unwrap().count(), files + 1);
+}
+
+#[tokio::test]
 async fn volume_without_a_size_is_counted_and_never_hidden_by_an_image() {
     let disk = Disk::new();
     disk.mount(0).await;
