@@ -466,3 +466,28 @@ fn update_is_audited_and_a_revocation_names_its_services() {
         }
     });
 }
+
+#[test]
+fn image_that_cannot_be_read_needs_consent_for_a_service_with_data() {
+    run_test(async || {
+        let node = only_node().await;
+        let root = Client::on_node(&node);
+        let write = |digit| {
+            let image = tag().pinned(digest(digit));
+            root.write(
+                "mill.kdl",
+                &format!(r#"service "db" {{ image "{image}"; volume "data" path="/db"; }}"#),
+            );
+        };
+        write('a');
+        root.expect("up", Exit::Ok).await;
+
+        write('b');
+        for _ in 0..10 {
+            node.fakes
+                .images
+                .fail_next(PullError::Registry { url: "https://registry.test".to_owned(), status: 503 });
+        }
+        assert!(root.expect("up", Exit::Refused).await.contains("can't be checked"));
+    });
+}

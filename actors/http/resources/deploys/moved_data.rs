@@ -2,7 +2,7 @@
 
 use mill_api::plan::{Warning, WarningCode};
 use mill_drivers::images::{ImageChange, MovedData};
-use mill_fsm::Cluster;
+use mill_fsm::{Cluster, Outcome};
 use mill_model::{ContainerSpec, ProjectSpec, ServiceSpec};
 use mill_views::plan::Notes;
 
@@ -33,8 +33,20 @@ pub(super) async fn of(server: &Server, cluster: &Cluster, target: &ProjectSpec)
         }
 
         let successor = ServiceSpec::new(name.clone(), after.image.clone());
-        // An image whose settings can't be read can't be pulled either.
-        let Some((_, Ok(new))) = settings(server, [&successor].into_iter()).await.pop() else { continue };
+        let new = match settings(server, [&successor].into_iter()).await.pop() {
+            Some((_, Ok(new))) => new,
+            // The registry may be back for the pull. A rollback must not need it.
+            Some((_, Err(failure))) if !failure.is_permanent() && !has_run(cluster, target, after) => {
+                let message = format!(
+                    "its new image may expect the data at another path, which can't be checked: {failure}"
+                );
+                let warning =
+                    Warning::new(WarningCode::DataDetached, message, "try again when the registry answers");
+                notes.entry(name.clone()).or_default().push(warning);
+                continue;
+            }
+            _ => continue,
+        };
         let old = settings(server, [&before].into_iter()).await.pop().and_then(|(_, old)| old.ok());
         let change = ImageChange { before: &before.container, after, old: old.as_ref(), new: &new };
         if let Some(moved) = change.moved_data() {
@@ -42,6 +54,14 @@ pub(super) async fn of(server: &Server, cluster: &Cluster, target: &ProjectSpec)
         }
     }
     notes
+}
+
+fn has_run(cluster: &Cluster, target: &ProjectSpec, container: &ContainerSpec) -> bool {
+    let Some(project) = cluster.projects.get(&target.name) else { return false };
+    let has_image =
+        |spec: &ProjectSpec| spec.containers().any(|own| own.image.digest == container.image.digest);
+    has_image(&project.spec())
+        || project.history.iter().any(|past| past.outcome == Outcome::Succeeded && has_image(&past.target))
 }
 
 fn shares_storage(old: &ContainerSpec, new: &ContainerSpec) -> bool {
