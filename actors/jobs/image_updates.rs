@@ -63,13 +63,19 @@ impl Job for ImageUpdates {
         }
 
         self.checker.begin_round();
-        for watched in watched_tags(&cluster).iter().filter(|watched| watched.is_check_due(now)) {
+        let tags = watched_tags(&cluster);
+        for watched in tags.iter().filter(|watched| watched.is_check_due(now)) {
             let mut check = ImageCheck { at: now, ..ImageCheck::default() };
             match self.checker.find_newer(&cluster, watched).await {
                 Ok(newer) => check.newer = newer,
                 Err(failure) => {
                     check.failure = Some(cut(failure.to_string(), PROBLEM_CHARS_MAX));
                     check.newer = watched.newer().cloned();
+                }
+            }
+            if check.newer.as_ref().is_some_and(|newer| newer.stage == UpdateStage::Waiting) {
+                for other in tags.iter().filter(|other| other.project.name == watched.project.name) {
+                    self.refresh(&cluster, other, now).await?;
                 }
             }
             self.record(watched, check).await?;
@@ -87,6 +93,27 @@ impl ImageUpdates {
 
     fn now(&self) -> Timestamp {
         self.context.node.now().max(self.context.node.cluster().time)
+    }
+
+    /// Checks a waiting tag again before another one joins its update. Otherwise the two could be of different releases.
+    async fn refresh(
+        &mut self,
+        cluster: &Cluster,
+        watched: &WatchedTag<'_>,
+        now: Timestamp,
+    ) -> Result<(), JobError> {
+        let Some(pending) = watched.pending() else { return Ok(()) };
+        let check = match self.checker.find_newer(cluster, watched).await {
+            Ok(Some(newer)) if newer.to == pending.to && newer.task_images == pending.task_images => {
+                return Ok(());
+            }
+            Ok(newer) => ImageCheck { at: now, newer, ..ImageCheck::default() },
+            Err(failure) => {
+                let failure = Some(cut(failure.to_string(), PROBLEM_CHARS_MAX));
+                ImageCheck { at: now, failure, ..ImageCheck::default() }
+            }
+        };
+        self.record(watched, check).await
     }
 
     async fn execute(

@@ -7,7 +7,7 @@ use mill_fsm::{Cluster, Deploy, DeployRecord, Obstacle, Project, StepReason};
 use mill_model::pushed_image::CLUSTER_REGISTRY;
 use mill_model::schedule::next_time;
 use mill_model::spec::{AutoUpdate, UpdateAction};
-use mill_model::{DeployId, Digest, ImageRef, ProjectSpec, ServiceSpec, Timestamp};
+use mill_model::{DeployId, Digest, Failure, ImageRef, ProjectSpec, ServiceSpec, Timestamp};
 
 use super::UpdateRefusal;
 
@@ -151,6 +151,10 @@ impl<'a> WatchedTag<'a> {
             step.reason,
             Some(
                 StepReason::FetchFailed { .. }
+                    | StepReason::AllocFailed {
+                        failure: Failure::PullFailed { .. } | Failure::NodeDown | Failure::NodeRemoved,
+                        ..
+                    }
                     | StepReason::Deadline {
                         obstacle: Some(Obstacle::NoPlace { .. } | Obstacle::Pulling { .. }),
                         ..

@@ -77,7 +77,14 @@ impl Project {
 pub(super) async fn run_check(node: &TestNode) {
     jump_to_next_check(node);
     pass(secs(5)).await;
+    let begun = node.fakes.clock.now();
     until("the update has ended", async || {
+        let late = node.fakes.clock.now().since(begun) > secs(120);
+        assert!(
+            !late,
+            "{:#?}",
+            node.cluster().active_deploys().values().map(|it| &it.steps).collect::<Vec<_>>()
+        );
         let cluster = node.cluster();
         let pending = cluster.volumes.values().filter(|it| it.backups.requested_at.is_some()).count();
         pass(secs(2)).await;
@@ -172,6 +179,7 @@ fn digest_that_failed_or_was_rolled_back_is_not_tried_again() {
         project.reports("image_update", "has tried it already").await;
         assert!(project.digests().starts_with('a'));
 
+        project.root.expect("down", Exit::Ok).await;
         let output = project.root.expect("up", Exit::Ok).await;
         assert!(output.contains("has tried it already") && output.contains("--pull always"), "{output}");
         assert!(project.digests().starts_with('a'));

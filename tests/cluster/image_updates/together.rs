@@ -126,3 +126,19 @@ fn migration_of_a_service_without_updates_follows_only_that_service() {
         assert_eq!(project.pushed(), "api=b migrate=b");
     });
 }
+
+#[test]
+fn image_that_has_waited_is_checked_again_when_another_joins_it() {
+    run_test(async || {
+        let project = Project::deployed(SERVICES).await;
+        project.push(&[("ui", 'b')]);
+        project.node.fakes.images.fail_next(PullError::NoSuchImage { image: tag().into() });
+        project.check().await;
+
+        project.push(&[("api", 'c'), ("ui", 'c')]);
+        for _ in 0..4 {
+            project.check().await;
+        }
+        assert_eq!((project.pushed().as_str(), project.automatic_deploys().await), ("api=c ui=c", 1));
+    });
+}

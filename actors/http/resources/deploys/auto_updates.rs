@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use mill_actors::images::is_same_on_all_nodes;
 use mill_api::deploys::DeployRequest;
 use mill_api::plan::{Warning, WarningCode};
-use mill_control::image_updates::{WatchedTag, dependents, watched_tags};
+use mill_control::image_updates::dependents;
 use mill_fsm::Cluster;
 use mill_fsm::image_update::UpdateStage;
 use mill_model::{ImageRef, ProjectSpec, WorkloadName};
@@ -52,37 +52,38 @@ pub(super) async fn skip_refused_images(
     target: &mut ProjectSpec,
 ) -> Notes {
     let mut notes = Notes::new();
-    let project = target.name.clone();
+    // After `mill down` this is the config that ran before.
+    let Some((project, last)) = cluster.projects.get(&target.name).zip(cluster.last_spec(&target.name))
+    else {
+        return notes;
+    };
     let mut followers = vec![];
-    for watched in watched_tags(cluster).iter().filter(|watched| watched.project.name == project) {
-        let Some(newer) = watched.newer() else { continue };
+    for (tag, check) in &project.image_checks {
+        let Some(newer) = &check.newer else { continue };
         let reason = match &newer.stage {
             UpdateStage::Suspect(reason) => format!("`auto-update` hasn't deployed it: {reason}"),
-            UpdateStage::Deployed if cluster.open_deploys(&project).next().is_none() => {
+            UpdateStage::Deployed if cluster.open_deploys(&project.name).next().is_none() => {
                 "its automatic deploy was rolled back".to_owned()
             }
             _ => continue,
         };
-        let is_resolved = target.containers().any(|container| container.image == watched.tag);
-        if !is_resolved || !still_points_to(server, cluster, &watched.tag.pinned(newer.to.clone())).await {
+        let earlier = tag.pinned(newer.from.clone());
+        let users = || last.services.iter().filter(|service| service.container.image == earlier);
+        let is_resolved =
+            users().next().is_some() && target.containers().any(|container| container.image == *tag);
+        if !is_resolved || !still_points_to(server, cluster, &tag.pinned(newer.to.clone())).await {
             continue;
         }
 
-        followers.extend(watched.project.task_images_following(&watched.tag).into_iter().cloned());
-        for (name, container) in containers_mut(target) {
-            if container.image == watched.tag {
-                container.image =
-                    present_image(watched, name).unwrap_or_else(|| watched.tag.pinned(newer.from.clone()));
-                if container.image.digest.as_ref() != Some(&newer.to) {
-                    notes.entry(name.clone()).or_default().push(Warning::new(
-                        WarningCode::ImageSkipped,
-                        format!(
-                            "keeping the current digest of {}: there is a newer one, but {reason}",
-                            watched.tag
-                        ),
-                        PULL_HINT,
-                    ));
-                }
+        let tasks = users().flat_map(|service| &service.auto_update).flat_map(|policy| &policy.tasks);
+        followers.extend(tasks.filter_map(|name| image_of(&last, name)).cloned());
+        for (name, container) in containers_mut(target).filter(|(_, container)| container.image == *tag) {
+            container.image =
+                image_of(&last, name).filter(|it| it.unpinned() == *tag).unwrap_or(&earlier).clone();
+            if container.image.digest.as_ref() != Some(&newer.to) {
+                let message =
+                    format!("keeping the current digest of {tag}: there is a newer one, but {reason}");
+                notes.insert(name.clone(), vec![Warning::new(WarningCode::ImageSkipped, message, PULL_HINT)]);
             }
         }
     }
@@ -111,10 +112,8 @@ fn keep_task_images(target: &mut ProjectSpec, present: &[ImageRef], notes: &mut 
     }
 }
 
-fn present_image(watched: &WatchedTag<'_>, name: &WorkloadName) -> Option<ImageRef> {
-    let service = watched.project.services.get(name).map(|service| &service.spec.container.image);
-    let image = service.or_else(|| watched.project.tasks.get(name).map(|task| &task.spec.container.image))?;
-    (image.unpinned() == watched.tag).then(|| image.clone())
+fn image_of<'a>(project: &'a ProjectSpec, name: &WorkloadName) -> Option<&'a ImageRef> {
+    project.workloads().find(|(own, ..)| *own == name).map(|(_, container, _)| &container.image)
 }
 
 /// A registry that doesn't answer counts as unchanged.
