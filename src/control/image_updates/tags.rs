@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use mill_fsm::image_update::{ImageCheck, NewerImage, UpdateStage};
-use mill_fsm::{Cluster, Deploy, DeployRecord, Obstacle, Project, StepReason};
+use mill_fsm::{Cluster, Deploy, DeployRecord, Obstacle, Project, Step, StepReason};
 use mill_model::pushed_image::CLUSTER_REGISTRY;
 use mill_model::schedule::next_time;
 use mill_model::spec::{AutoUpdate, UpdateAction};
@@ -146,7 +146,12 @@ impl<'a> WatchedTag<'a> {
     /// Returns true if a deploy failed for a reason that says nothing about this tag's image: a node couldn't start it, or
     /// another image failed, which has a successor now.
     fn is_excused(&self, deploy: &Deploy, latest: &ProjectSpec) -> bool {
-        let Some(step) = deploy.failed_step() else { return false };
+        let mut failed =
+            deploy.steps.values().filter(|it| it.reason.as_ref().is_some_and(StepReason::is_own_failure));
+        deploy.failed_step().is_some() && failed.all(|step| self.is_step_excused(deploy, step, latest))
+    }
+
+    fn is_step_excused(&self, deploy: &Deploy, step: &Step, latest: &ProjectSpec) -> bool {
         let is_node_at_fault = matches!(
             step.reason,
             Some(

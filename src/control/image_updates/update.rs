@@ -109,9 +109,18 @@ impl Update<'_> {
 
     fn advance(&self, cluster: &Cluster, now: Timestamp) -> Result<Option<UpdateEffect>, UpdateRefusal> {
         let checked_at = self.check_times().min().unwrap_or_default();
-        // A tag with another schedule belongs to another update.
-        let checked_with_it =
-            || self.others.iter().filter(|it| it.last_check().is_some_and(|it| it.at >= checked_at));
+        // A tag that has another schedule, and was checked earlier, belongs to another update.
+        let has_same_schedule = |other: &WatchedTag<'_>| {
+            let own = || self.tags.iter().flat_map(WatchedTag::policies);
+            other
+                .policies()
+                .any(|it| own().any(|own| (&own.schedule, &own.time_zone) == (&it.schedule, &it.time_zone)))
+        };
+        let checked_with_it = || {
+            self.others
+                .iter()
+                .filter(|it| has_same_schedule(it) || it.last_check().is_some_and(|it| it.at >= checked_at))
+        };
         let unchecked = checked_with_it().find(|it| it.last_check().is_some_and(|it| it.failure.is_some()));
         if now.since(checked_at) > DEPLOY_DELAY_MAX {
             return Err(

@@ -53,7 +53,7 @@ struct World {
     root: Client,
     builds: BTreeMap<Digest, Build>,
     latest: BTreeMap<&'static str, Build>,
-    /// The builds that were started, and crashed.
+    /// The builds that have crashed in a deploy with no other fault. Otherwise the other one may have been the cause.
     failed: BTreeSet<u64>,
     /// True once a deploy of the user has failed, which counts against all of its images.
     has_user_failed: bool,
@@ -146,7 +146,10 @@ impl World {
         if matches!(step, Step::Check) {
             self.judge_check(&before, &after, &tried)?;
         }
-        self.failed.extend(tried.iter().filter(|it| it.quality == Quality::Crashes).map(|it| it.number));
+        let faults = self.latest.values().filter(|build| build.quality != Quality::Works).count();
+        if faults == 1 && !self.is_disk_full {
+            self.failed.extend(tried.iter().filter(|it| it.quality == Quality::Crashes).map(|it| it.number));
+        }
         Ok(())
     }
 
