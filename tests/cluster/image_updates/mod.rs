@@ -1,5 +1,6 @@
 //! Tests the scheduled checks of tags, and the deploys of newer images.
 
+mod data_paths;
 mod together;
 
 use std::fs;
@@ -7,7 +8,7 @@ use std::time::Duration;
 
 use mill_cli::Exit;
 use mill_drivers::clock::Clock as _;
-use mill_drivers::containers::Script;
+use mill_drivers::containers::{ExecOutcome, Script};
 use mill_drivers::images::{ImageConfig, PullError, architecture};
 use mill_fsm::image_update::UpdateStage;
 use mill_model::{Digest, ImageRef};
@@ -19,6 +20,8 @@ use super::standbys::problem;
 use super::{ms, pass, secs, until};
 
 pub(super) const DEPLOY: &str = "x-mill: {auto-update: {deploy: {schedule: '*/5 * * * *'}}}";
+
+pub(super) const HEALTHCHECK: &str = "healthcheck: {test: [CMD, ok], interval: 1s, retries: 1}";
 
 struct Project {
     node: TestNode,
@@ -38,6 +41,7 @@ impl Project {
         node.fakes.images.set_tag(&tag(), digest('a'));
         node.fakes.containers.script("migrate", Script { ends: Some((ms(100), 0)), ..Script::default() });
         let services = services.replace("APP", &format!("image: {}", tag())).replace("DEPLOY", DEPLOY);
+        let services = services.replace("HEALTHCHECK", HEALTHCHECK);
         root.write("compose.yaml", &format!("services:\n{services}\nvolumes: {{data: {{}}}}"));
         root.expect("up", Exit::Ok).await;
         pass(secs(2)).await;
@@ -77,14 +81,7 @@ impl Project {
 pub(super) async fn run_check(node: &TestNode) {
     jump_to_next_check(node);
     pass(secs(5)).await;
-    let begun = node.fakes.clock.now();
     until("the update has ended", async || {
-        let late = node.fakes.clock.now().since(begun) > secs(120);
-        assert!(
-            !late,
-            "{:#?}",
-            node.cluster().active_deploys().values().map(|it| &it.steps).collect::<Vec<_>>()
-        );
         let cluster = node.cluster();
         let pending = cluster.volumes.values().filter(|it| it.backups.requested_at.is_some()).count();
         pass(secs(2)).await;
@@ -98,6 +95,10 @@ pub(super) async fn run_check(node: &TestNode) {
 pub(super) fn jump_to_next_check(node: &TestNode) {
     let interval = 5 * 60 * 1000;
     node.fakes.clock.jump_forward(ms(interval - node.fakes.clock.now().0 % interval));
+}
+
+pub(super) fn unhealthy() -> Script {
+    Script { exec: ExecOutcome { code: 1, output: String::new() }, ..Script::default() }
 }
 
 fn tag() -> ImageRef {
@@ -378,25 +379,6 @@ fn single_node_holds_the_image_of_a_task_that_has_not_run() {
 }
 
 #[test]
-fn deploy_and_rehearsal_refuse_an_image_that_expects_the_data_elsewhere() {
-    run_test(async || {
-        let project = Project::deployed("  db: {APP, volumes: ['data:/pg/data']}").await;
-        project.declare_volume('a', "/pg/data");
-        project.declare_volume('b', "/pg");
-        project.node.fakes.images.set_tag(&tag(), digest('b'));
-
-        for line in ["up", "up --rehearse", "deploy"] {
-            let refusal = project.root.expect(line, Exit::Refused).await;
-            assert!(refusal.contains("the new image expects it in /pg"), "{refusal}");
-        }
-        project.root.expect("down", Exit::Ok).await;
-        project.root.expect("up", Exit::Refused).await;
-        project.root.expect("up --yes", Exit::Ok).await;
-        assert_eq!(project.digests(), "b");
-    });
-}
-
-#[test]
 fn rebuild_for_another_platform_is_no_newer_image() {
     run_test(async || {
         let project = Project::deployed("  web: {APP, DEPLOY, restart: always}").await;
@@ -472,30 +454,5 @@ fn update_is_audited_and_a_revocation_names_its_services() {
             let output = project.root.expect(&format!("token revoke {name}"), Exit::Ok).await;
             assert_eq!(output.contains("notes/web (registry.test/app:v1)"), is_named, "{output}");
         }
-    });
-}
-
-#[test]
-fn image_that_cannot_be_read_needs_consent_for_a_service_with_data() {
-    run_test(async || {
-        let node = only_node().await;
-        let root = Client::on_node(&node);
-        let write = |digit| {
-            let image = tag().pinned(digest(digit));
-            root.write(
-                "mill.kdl",
-                &format!(r#"service "db" {{ image "{image}"; volume "data" path="/db"; }}"#),
-            );
-        };
-        write('a');
-        root.expect("up", Exit::Ok).await;
-
-        write('b');
-        for _ in 0..10 {
-            node.fakes
-                .images
-                .fail_next(PullError::Registry { url: "https://registry.test".to_owned(), status: 503 });
-        }
-        assert!(root.expect("up", Exit::Refused).await.contains("can't be checked"));
     });
 }

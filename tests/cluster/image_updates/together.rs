@@ -2,7 +2,7 @@
 
 use super::*;
 
-const SERVICES: &str = "  api: {image: registry.test/api:v1, DEPLOY, restart: always,
+const SERVICES: &str = "  api: {image: registry.test/api:v1, DEPLOY, restart: always, HEALTHCHECK,
     depends_on: {migrate: {condition: service_completed_successfully}}}
   ui: {image: registry.test/ui:v1, DEPLOY, restart: always}
   migrate: {image: registry.test/migrate:v1}";
@@ -52,7 +52,7 @@ fn failed_image_holds_the_others_until_it_has_a_successor() {
     run_test(async || {
         let project = Project::deployed(SERVICES).await;
         let containers = &project.node.fakes.containers;
-        containers.script(digest('e').as_str(), Script { ends: Some((ms(100), 1)), ..Script::default() });
+        containers.script(digest('e').as_str(), unhealthy());
         project.push(&[("api", 'e'), ("ui", 'b')]);
         project.check().await;
         project.check().await;
@@ -92,20 +92,17 @@ fn tag_that_is_refused_or_cannot_be_checked_holds_the_others() {
 fn rollback_names_the_service_that_keeps_its_new_version() {
     run_test(async || {
         let services = "  db: {APP, DEPLOY, volumes: ['data:/data']}
-  ui: {image: registry.test/ui:v1, DEPLOY, restart: always, depends_on: [db]}";
+  ui: {image: registry.test/ui:v1, DEPLOY, HEALTHCHECK, depends_on: [db]}";
         let project = Project::deployed(services).await;
         let store = tempfile::tempdir().unwrap();
         set_store(&project.node.api(), &store).await;
         project.root.expect("backup schedule nightly", Exit::Ok).await;
 
-        project
-            .node
-            .fakes
-            .containers
-            .script(digest('e').as_str(), Script { ends: Some((ms(100), 1)), ..Script::default() });
+        project.node.fakes.containers.script(digest('e').as_str(), unhealthy());
         project.push(&[("ui", 'e')]);
         for _ in 0..2 {
             project.release('b').await;
+            pass(secs(5)).await;
             let status = project.root.run("status").await.text;
             let history = project.root.run("history").await.text;
             assert!(status.contains("; the new version stays in `db`"), "{status}{history}");

@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mill_cli::Exit;
-use mill_drivers::containers::Script;
 use mill_drivers::images::{ImageConfig, architecture};
 use mill_drivers::random::SeededRandom;
 use mill_model::{ContainerName, Digest, ImageRef};
@@ -14,9 +13,9 @@ use mill_model::{ContainerName, Digest, ImageRef};
 use super::steps::Dice;
 use crate::cluster::backups::set_store;
 use crate::cluster::client::{Client, only_node};
-use crate::cluster::image_updates::{DEPLOY, jump_to_next_check, run_check};
+use crate::cluster::image_updates::{DEPLOY, HEALTHCHECK, jump_to_next_check, run_check, unhealthy};
 use crate::cluster::machine::TestNode;
-use crate::cluster::{ms, pass, secs};
+use crate::cluster::{pass, secs};
 
 const STEPS: usize = 40;
 
@@ -25,7 +24,7 @@ const SERVICES: [&str; 3] = ["db", "api", "ui"];
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Quality {
     Works,
-    Crashes,
+    Unhealthy,
     /// It declares another `VOLUME` than the service mounts.
     MovesData,
 }
@@ -53,7 +52,7 @@ struct World {
     root: Client,
     builds: BTreeMap<Digest, Build>,
     latest: BTreeMap<&'static str, Build>,
-    /// The builds that have crashed in a deploy with no other fault. Otherwise the other one may have been the cause.
+    /// The builds that have failed in a deploy with no other fault. Otherwise the other one may have been the cause.
     failed: BTreeSet<u64>,
     /// True once a deploy of the user has failed, which counts against all of its images.
     has_user_failed: bool,
@@ -81,7 +80,7 @@ pub(super) async fn run(seed: u64) {
 fn draw(dice: &Dice) -> Step {
     match dice.below(20) {
         0..4 => Step::Release(dice.pick(&SERVICES), Quality::Works),
-        4 | 5 => Step::Release(dice.pick(&["api", "ui"]), Quality::Crashes),
+        4 | 5 => Step::Release(dice.pick(&["api", "ui"]), Quality::Unhealthy),
         6 => Step::Release("db", Quality::MovesData),
         7..9 => Step::RebuildElsewhere(dice.pick(&SERVICES)),
         9..15 => Step::Check,
@@ -148,7 +147,8 @@ impl World {
         }
         let faults = self.latest.values().filter(|build| build.quality != Quality::Works).count();
         if faults == 1 && !self.is_disk_full {
-            self.failed.extend(tried.iter().filter(|it| it.quality == Quality::Crashes).map(|it| it.number));
+            self.failed
+                .extend(tried.iter().filter(|it| it.quality == Quality::Unhealthy).map(|it| it.number));
         }
         Ok(())
     }
@@ -192,16 +192,17 @@ impl World {
         fakes
             .images
             .set_config(&tag.pinned(index.clone()), ImageConfig { volumes, ..ImageConfig::default() });
-        if build.quality == Quality::Crashes {
-            fakes.containers.script(index.as_str(), Script { ends: Some((ms(100), 1)), ..Script::default() });
+        if build.quality == Quality::Unhealthy {
+            fakes.containers.script(index.as_str(), unhealthy());
         }
         self.builds.insert(index, build);
     }
 
     async fn deploy(&mut self, line: &str) -> Exit {
         self.edits += 1;
+        let settings = DEPLOY.replacen('{', "{update: {deadline: 20s}, ", 1);
         let service =
-            |name: &str| format!("{name}: {{image: registry.test/{name}:v1, restart: always, {DEPLOY}");
+            |name: &str| format!("{name}: {{image: registry.test/{name}:v1, {HEALTHCHECK}, {settings}");
         let db =
             format!("{}, volumes: ['data:/db/data'], environment: {{EDIT: {}}}", service("db"), self.edits);
         let file = format!(
