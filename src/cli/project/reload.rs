@@ -69,7 +69,7 @@ pub(super) async fn prepare(
                 )?;
                 return Ok(None);
             }
-            match upload(ui, &api, plan, intent.audience).await {
+            match Box::pin(upload(ui, &api, plan, intent.audience)).await {
                 Ok(request) => return Ok(Some(request)),
                 Err(error) => error.in_a_line(),
             }
