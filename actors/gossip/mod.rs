@@ -77,6 +77,8 @@ pub struct PeerHealth {
     pub since: Instant,
     /// False if the node answers others, and this one only through them.
     pub is_direct: bool,
+    /// `None` until it is measured.
+    pub round_trip: Option<Duration>,
     /// Facts that the node reports about itself. `None` if it has reported nothing yet.
     pub told: Option<GossipFacts>,
 }
@@ -309,7 +311,13 @@ impl Gossip {
 }
 
 fn learn(seen: &mut BTreeMap<NodeId, PeerHealth>, news: PeerEvent) {
-    let new = || PeerHealth { standing: Liveness::Alive, since: Instant::now(), is_direct: true, told: None };
+    let new = || PeerHealth {
+        standing: Liveness::Alive,
+        since: Instant::now(),
+        is_direct: true,
+        round_trip: None,
+        told: None,
+    };
     match news {
         PeerEvent::Standing { node, standing, .. } => {
             let peer = seen.entry(node).or_insert_with(new);
@@ -329,6 +337,7 @@ fn learn(seen: &mut BTreeMap<NodeId, PeerHealth>, news: PeerEvent) {
                 false => warn!(%node, "a node is reached only through others"),
             }
         }
+        PeerEvent::RoundTrip { node, time } => seen.entry(node).or_insert_with(new).round_trip = Some(time),
         // What a later version tells in another way isn't known here.
         PeerEvent::Facts { node, facts } => {
             seen.entry(node).or_insert_with(new).told = serde_json::from_slice(facts.bytes()).ok();

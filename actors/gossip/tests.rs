@@ -93,7 +93,10 @@ async fn node_without_a_container_runtime_is_known_to_the_others() {
 fn pairs_are_those_of_living_nodes_that_one_of_them_reports() {
     let peer = |node: u64, standing, facts: &str| {
         let told = Some(serde_json::from_str(facts).unwrap());
-        (NodeId(node), PeerHealth { standing, since: Instant::now(), is_direct: true, told })
+        (
+            NodeId(node),
+            PeerHealth { standing, since: Instant::now(), is_direct: true, round_trip: None, told },
+        )
     };
     let seen = PeerMap::new(BTreeMap::from([
         peer(2, Liveness::Alive, r#"{"level":7,"unreached":[1,4,5]}"#),

@@ -61,7 +61,8 @@ impl Job for CopyJob {
         let mut timer = Box::pin(sleep(pause));
         loop {
             let now = self.situation();
-            if now.0.images != cluster.images || !now.0.images.is_empty() && now.1 != keepers {
+            let has_other_nodes = || now.1 != keepers || !now.0.has_zones_of(&cluster);
+            if now.0.images != cluster.images || !now.0.images.is_empty() && has_other_nodes() {
                 return now;
             }
             tokio::select! {
@@ -124,7 +125,7 @@ impl CopyJob {
         let down = self.node.published.down_nodes(&self.node.timings);
         let mut lost = vec![];
         for &(id, image) in &images {
-            let Some(turn) = image.turn_to_copy(id, here, &keepers) else { continue };
+            let Some(turn) = cluster.turn_to_copy((id, image), here, &keepers) else { continue };
             let since = lacking_since.remove(id).unwrap_or_else(Instant::now);
             self.lacking_since.insert(id.clone(), since);
             let patience = self.node.timings.image_copy_patience;

@@ -16,6 +16,7 @@ mod registry_copies;
 mod rehearsal_space;
 mod removal_check;
 mod revocation;
+mod round_trips;
 mod state_backups;
 mod store_prune;
 mod store_verification;
@@ -44,6 +45,7 @@ pub fn start(ctx: &ActorContext<impl Actor>, context: &JobContext) -> Result<(),
     context.spawn(ctx, "rehearsal-space", rehearsal_space::RehearsalSpace)?;
     context.spawn(ctx, "removal-check", removal_check::RemovalCheck::new)?;
     context.spawn(ctx, "revocation", revocation::Revocation)?;
+    context.spawn(ctx, "round-trips", round_trips::RoundTripReports::new)?;
     context.spawn(ctx, "state-backups", state_backups::StateBackups)?;
     context.spawn(ctx, "store-prune", store_prune::StorePrune)?;
     context.spawn(ctx, "store-verification", store_verification::StoreVerification)?;

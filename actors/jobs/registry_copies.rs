@@ -57,6 +57,7 @@ impl Job for RegistryCopyJob {
                 before.level == cluster.level
                     && before.projects.ptr_eq(&cluster.projects)
                     && before.registry_copies.ptr_eq(&cluster.registry_copies)
+                    && before.has_zones_of(&cluster)
                     && *their_keepers == keepers
             });
             let is_due = !is_same && is_supported(&cluster) && Some(self.situation()) != handled;

@@ -177,6 +177,8 @@ pub enum Alarm {
     Availability,
     /// A volume's mirror makes no progress.
     Mirror,
+    /// The distance to a mirror slows its commits.
+    MirrorFar,
     /// A project is between Docker and Mill, and may be offline.
     AdoptionUnfinished,
     /// The tag of a service with `auto-update` has a newer image, which isn't deployed.
@@ -191,7 +193,7 @@ pub enum Alarm {
     Reboot,
 }
 
-mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, StoreBackup, BackupShrunk, BackupsStopped, Store, StoreDirectory, Verification, BackupStart, Apart, Runtime, VolumeFull, VolumeCritical, VolumeMissing, VolumeDamaged, VolumeSetAside, VolumeWaits, VolumeStuck, Standby, VolumeUnconfirmed, VolumeDiverged, FileServer, Sealed, DiskFilling, DiskFull, PasswordExpires, ClockSet, Notification, Shipping, PublicDatabase, ContainerPaths, NetworkOverlap, TokenExpires, CaExpires, AppArmor, JobStuck, DockerTwin, Mirror, Availability, Domain, Restored, AdoptionUnfinished, ImageUpdate, ImageCheck, Crashes, Exhaustion, Reboot);
+mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, StoreBackup, BackupShrunk, BackupsStopped, Store, StoreDirectory, Verification, BackupStart, Apart, Runtime, VolumeFull, VolumeCritical, VolumeMissing, VolumeDamaged, VolumeSetAside, VolumeWaits, VolumeStuck, Standby, VolumeUnconfirmed, VolumeDiverged, FileServer, Sealed, DiskFilling, DiskFull, PasswordExpires, ClockSet, Notification, Shipping, PublicDatabase, ContainerPaths, NetworkOverlap, TokenExpires, CaExpires, AppArmor, JobStuck, DockerTwin, Mirror, MirrorFar, Availability, Domain, Restored, AdoptionUnfinished, ImageUpdate, ImageCheck, Crashes, Exhaustion, Reboot);
 
 impl Alarm {
     pub const fn as_str(self) -> &'static str {
@@ -239,6 +241,7 @@ impl Alarm {
             Self::Domain => "DNS records can't be updated",
             Self::Availability => "high availability is lost",
             Self::Mirror => "a mirror isn't ready",
+            Self::MirrorFar => "a distant mirror slows commits",
             Self::ImageUpdate => "a newer image is available",
             Self::ImageCheck => "an image can't be checked for updates",
             Self::Reboot => "a node needs a reboot for its updates",
@@ -294,6 +297,7 @@ impl Alarm {
             Self::Domain => "domain",
             Self::Availability => "availability",
             Self::Mirror => "mirror",
+            Self::MirrorFar => "mirror_far",
             Self::ImageUpdate => "image_update",
             Self::ImageCheck => "image_check",
             Self::Reboot => "reboot",
@@ -384,6 +388,7 @@ impl Alarm {
             Self::Domain => crate::domains::NOT_UPDATED,
             Self::Availability => AVAILABILITY,
             Self::Mirror => crate::mirrors::MIRROR_STUCK,
+            Self::MirrorFar => crate::mirrors::MIRROR_FAR,
             Self::ImageUpdate => IMAGE_UPDATE,
             Self::ImageCheck => IMAGE_CHECK,
             Self::Reboot => crate::nodes::REBOOT_NEEDED,

@@ -9,6 +9,11 @@ pub(crate) const MIRROR_STUCK: Advice = Advice::mend(
     "follow the warning's remedy; Mill retries automatically, and keeps both copies",
 );
 
+pub(crate) const MIRROR_FAR: Advice = Advice::mend(
+    "every commit waits for the round trip to the mirror's node",
+    "add a near node, and `mill drain` the far one until the mirror has moved; `availability: multi-zone` accepts the distance",
+);
+
 /// The second copy of a volume, which gets every write before that is acknowledged.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MirrorStatus {
@@ -32,4 +37,7 @@ pub struct MirrorStatus {
     /// True if the volume has new data, and its services start only when the mirror is in sync.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub delays_services: bool,
+    /// The time that each write takes to the copy and back. Absent if it is too short to matter.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub round_trip_ms: Option<u32>,
 }

@@ -20,6 +20,9 @@ pub const LABEL: Endpoint<NodeName, LabelRequest, Node> =
         .access(Access::Admin);
 pub const DRAIN: Endpoint<NodeName, (), Node> =
     Endpoint::post("/v1/nodes/{node}/drain", "Drain a node").access(Access::Admin);
+pub const DRAIN_SEVERAL: Endpoint<(), DrainRequest, Vec<Node>> =
+    Endpoint::post("/v1/drains", "Drain several nodes at once, so that nothing moves between them")
+        .access(Access::Admin);
 pub const DRAIN_STATELESS: Endpoint<NodeName, (), Node> =
     Endpoint::post("/v1/nodes/{node}/drain-stateless", "Drain a node, but leave its volumes and their users")
         .access(Access::Admin);
@@ -38,6 +41,7 @@ pub(crate) const ROUTES: &[Route] = &[
     LIST.route,
     LABEL.route,
     DRAIN.route,
+    DRAIN_SEVERAL.route,
     DRAIN_STATELESS.route,
     REBOOT_FORECAST.route,
     RESUME.route,
@@ -194,6 +198,14 @@ pub struct LabelRequest {
     /// Labels that are taken away; those that it hasn't are passed over.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub unset: BTreeSet<LabelName>,
+}
+
+/// Nodes to drain together.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DrainRequest {
+    /// None of them is drained if one doesn't exist.
+    pub nodes: Vec<NodeName>,
 }
 
 /// Availability of a node for work.

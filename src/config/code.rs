@@ -207,7 +207,7 @@ codes! {
     /// A health path without `/`.
     HealthPath "health-path" "the path is sent as it is, and a request's path begins with `/`"
     /// A `place` of no kind, or of two.
-    PlaceKind "place-kind" "a placement rule has exactly one of `label` with `is`, `spread` and `node`"
+    PlaceKind "place-kind" "a placement rule has exactly one field, or `label` with `is` or `is-not`"
     /// Two routes for the same requests.
     RouteClash "route-clash" "a request can go to one service only"
     /// Rules of a route that don't go together.

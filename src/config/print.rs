@@ -457,6 +457,12 @@ impl Page {
                 Place::Label { label, is } => format!("label={} is={}", text(label), text(is)),
                 Place::Spread { label } => format!("spread={}", text(label)),
                 Place::Node { name } => format!("node={}", text(name.as_str())),
+                Place::NotLabel { label, is } => format!("label={} is-not={}", text(label), text(is)),
+                Place::NotNode { name } => format!("not-node={}", text(name.as_str())),
+                Place::Primary { is } => format!("primary=#{is}"),
+                Place::MaxPerNode { replicas } => format!("max-per-node={replicas}"),
+                Place::Beside { service } => format!("beside={}", text(service.as_str())),
+                Place::ApartFrom { service } => format!("apart-from={}", text(service.as_str())),
             };
             self.line("place", &written);
         }

@@ -2,10 +2,12 @@
 
 use std::fmt::Write as _;
 
+use self::place::PLACES;
 use self::reach::{ALLOW, LISTEN, ROUTE};
 use crate::options::OPTIONS;
 
 mod backup;
+mod place;
 mod reach;
 mod suggest;
 
@@ -152,7 +154,7 @@ const SERVICE_OWN: &[Field] = &[
         .default("all; only the same project after `mill settings isolate=on`")
         .repeats()
         .with(ALLOW),
-    field("availability", "\"normal\" or \"high\"", "With `high`, a deploy is refused unless the service survives the failure of any one node, and its volumes get a mirror on a second node. Only an explicit `normal` removes the requirement.", "availability \"high\"").default("`\"normal\"`"),
+    field("availability", "\"normal\", \"high\" or \"multi-zone\"", "With `high`, a deploy is refused unless the service survives the failure of any one node, and its volumes get a mirror on a second node. With `multi-zone`, it must also survive the loss of any one zone. Only an explicit `normal` removes the requirement.", "availability \"high\"").default("`\"normal\"`"),
     field("disposable", "a list of paths", "Paths in the container whose volumes may be lost, such as a cache's. If their node fails, they are deleted, and the service starts on another node with empty ones.", "disposable \"/data\"").repeats(),
     field("alias", "a list of names", "Additional DNS names of the service within its project. They may contain letters, digits, `-` and `_`.", "alias \"app_db\"").repeats(),
     VOLUME,
@@ -398,18 +400,6 @@ const AUTO_UPDATE: &[Field] = &[
         "rehearse=#true",
     )
     .default("`#false`"),
-];
-
-const PLACES: &[Field] = &[
-    field("node", "a node name", "Run only on this node.", "node=\"node-2\""),
-    field("label", TEXT, "Run only on nodes where this label has the value of `is`.", "label=\"zone\""),
-    field("is", TEXT, "Required value of `label`.", "is=\"a\""),
-    field(
-        "spread",
-        TEXT,
-        "Spread replicas across the values of this label, then across those of the next `spread`, then across nodes.",
-        "spread=\"zone\"",
-    ),
 ];
 
 /// The names of all of them.

@@ -260,6 +260,8 @@ fn place() -> impl Strategy<Value = Vec<Place>> {
     let place = prop_oneof![
         (label, label).prop_map(|(label, is)| Place::Label { label, is }),
         label.prop_map(|label| Place::Spread { label }),
+        (label, label).prop_map(|(label, is)| Place::NotLabel { label, is }),
+        any::<bool>().prop_map(|is| Place::Primary { is }),
     ];
     vec(place, 0..3)
 }

@@ -49,6 +49,7 @@ use crate::storage::ProjectStorage;
 use crate::timeline::Timeline;
 use crate::transfer::{Leftover, Transfer};
 use crate::volume::Volume;
+use crate::zone::RoundTrips;
 
 /// Everything that all nodes agree on. Cheap to clone: copies share what they have in common.
 #[derive(Debug, Clone, PartialEq)]
@@ -133,6 +134,10 @@ pub struct Cluster {
     pub images: OrdMap<ImageId, PushedImage>,
     /// The nodes that have a copy of each deployed image of a registry. The images have no tags.
     pub registry_copies: OrdMap<ImageRef, OrdSet<NodeId>>,
+    /// The times that each node has reported. See [`Self::round_trip`].
+    pub round_trips: OrdMap<NodeId, Arc<RoundTrips>>,
+    /// True once a node got a zone, or a rebalance was requested. Labels from before an upgrade move no voter.
+    pub balances_voters: bool,
     /// Certificates of the hosts that routes name.
     pub certificates: Arc<Certificates>,
     /// The host names whose address records the cluster keeps.
@@ -233,6 +238,8 @@ impl Default for Cluster {
             adoptions: OrdMap::new(),
             images: OrdMap::new(),
             registry_copies: OrdMap::new(),
+            round_trips: OrdMap::new(),
+            balances_voters: false,
             certificates: Arc::default(),
             domains: OrdMap::new(),
             settings: ClusterSettings::default(),

@@ -42,6 +42,7 @@ use crate::standby::StandbyStep;
 use crate::timeline::Observation;
 use crate::transfer::{Leftover, Transfer, TransferStep};
 use crate::trial::TrialChange;
+use crate::zone::RoundTrips;
 
 /// One record of the replicated log.
 #[derive(Debug, Clone, PartialEq)]
@@ -88,6 +89,10 @@ pub enum Command {
     },
     /// Drains a node, but leaves its volumes and the replicas that use them. [`Self::DrainNode`] ends or widens the drain.
     DrainStateless(NodeId),
+    /// Drains several nodes at once, so that nothing moves from one of them to another.
+    DrainNodes(Vec<NodeId>),
+    /// Replaces the times that a node has measured to the others.
+    ReportRoundTrips(NodeId, RoundTrips),
     /// Makes a node a member no more. What it ran counts as ended.
     RemoveNode(NodeId),
     /// Every member knows this level: its rules hold from here on.

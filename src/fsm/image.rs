@@ -2,9 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use mill_model::limits::{IMAGE_COPIES, VERSIONS_WITH_IMAGES_MIN};
+use mill_model::limits::VERSIONS_WITH_IMAGES_MIN;
 use mill_model::{Bytes, Digest, ImageId, ImageRef, NodeId, Timestamp, Workload};
-use sha2::{Digest as _, Sha256};
 
 use crate::cluster::Cluster;
 
@@ -106,23 +105,6 @@ impl Cluster {
             ids.map(move |id| (id, Workload { project: project.clone(), name: name.clone() }))
         })
     }
-}
-
-impl PushedImage {
-    /// Returns how many other nodes are asked to copy it before `node` is. `None` if it needs no copy there.
-    pub fn turn_to_copy(&self, id: &ImageId, node: NodeId, keepers: &BTreeSet<NodeId>) -> Option<usize> {
-        let lacking = IMAGE_COPIES.checked_sub(keepers.intersection(&self.holders).count() + 1)?;
-        let others = in_copy_order(&id.repository.to_string(), keepers.difference(&self.holders).copied());
-        Some(others.iter().position(|other| *other == node)?.saturating_sub(lacking))
-    }
-}
-
-/// Sorts the candidates for a copy. All nodes agree on the order without asking each other. It depends on the image's name alone,
-/// so the versions of an image meet on the same nodes and share their layers there.
-pub(crate) fn in_copy_order(name: &str, nodes: impl Iterator<Item = NodeId>) -> Vec<NodeId> {
-    let ranked: BTreeSet<([u8; 32], NodeId)> =
-        nodes.map(|node| (Sha256::digest(format!("{name} {node}")).into(), node)).collect();
-    ranked.into_iter().map(|(_, node)| node).collect()
 }
 
 #[cfg(test)]

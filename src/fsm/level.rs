@@ -59,7 +59,8 @@ use mill_model::spec::defaults::{FIXED_RESOURCES, RESERVATION};
 ///     Moves within a node. The pauses of backups. Mirrors.
 /// 29. Mirrors that gain, lose and enlarge volumes while they stay in sync. Former copies. New volumes that wait for their mirror.
 ///     Primaries that hang. The data of disposable volumes is kept. Replacements that stay completed, or wait for their dependencies.
-///     Leases. The ownership of DNS records. The timeline of failures. The earlier servers of cloud volumes.
+///     Leases. The ownership of DNS records. The timeline of failures. The earlier servers of cloud volumes. Zones, and round trips
+///     between nodes. Negated constraints, limits per node and affinity. Drains of several nodes at once.
 pub const LEVEL: u32 = 29;
 
 /// The first at which a node may say what it is known by in the mesh.
@@ -359,6 +360,15 @@ pub const HEARTBEATS: u32 = 29;
 
 /// The first level at which another project can publish the port of a stopped service.
 pub(crate) const RELEASED_PORTS: u32 = 29;
+
+/// The first level at which a service can require zones, voters are balanced over them, and nodes report their round trips.
+pub const ZONES: u32 = 29;
+
+/// The first level at which placement has negations, roles, limits per node and affinity.
+const PLACEMENT_RULES: u32 = 29;
+
+/// The first level at which one entry drains several nodes.
+const JOINT_DRAINS: u32 = 29;
 
 /// Levels before this one have no cluster any more: what they know isn't told apart from it.
 const OLDEST: u32 = 2;

@@ -59,9 +59,11 @@ pub mod transfer;
 pub mod trial;
 pub mod visibility;
 pub mod volume;
+pub mod zone;
 
 mod apply;
 pub mod certificate;
+mod image_copies;
 mod index;
 mod invariants;
 mod wire;

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use mill_model::limits::IMAGE_COPIES;
 use mill_model::{ContainerSpec, ImageRef, NodeId, ServiceSpec};
 
-use crate::image::in_copy_order;
 use crate::{Cluster, CommandOutput};
 
 /// The share that one node has in keeping an image.
@@ -48,19 +47,16 @@ impl Cluster {
     pub fn copy_duty(&self, image: &ImageRef, node: NodeId, keepers: &BTreeSet<NodeId>) -> CopyDuty {
         let holders = self.holders_of(image);
         let name = format!("{}/{}", image.registry, image.repository);
-        let (held, others): (Vec<NodeId>, Vec<NodeId>) =
-            in_copy_order(&name, keepers.iter().copied()).into_iter().partition(|it| holders.contains(it));
+        let plan = self.plan_copies(&name, &holders, keepers);
 
         if holders.contains(&node) {
-            let is_surplus =
-                held.len() >= IMAGE_COPIES && !held.iter().take(IMAGE_COPIES).any(|it| *it == node);
-            return if is_surplus { CopyDuty::None } else { CopyDuty::Keep };
+            let is_complete = plan.lacking == 0 && plan.chosen.len() >= IMAGE_COPIES;
+            return if is_complete && !plan.chosen.contains(&node) { CopyDuty::None } else { CopyDuty::Keep };
         }
         // A single node has the images that have run in its container runtime.
-        let is_needed =
-            held.len() < IMAGE_COPIES && (self.nodes.len() > 1 || !self.is_pulled_by_deploy(image));
+        let is_needed = self.nodes.len() > 1 || !self.is_pulled_by_deploy(image);
         // One node at a time fetches, so that the registry is asked once.
-        match others.iter().position(|other| *other == node) {
+        match plan.next.iter().position(|other| *other == node) {
             Some(turn) if is_needed => CopyDuty::Fetch { turn },
             _ => CopyDuty::None,
         }

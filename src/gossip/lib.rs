@@ -32,7 +32,8 @@
 //!   long; a hundred small datagrams cost nothing. The rows on every datagram make up for lost ones.
 //! - **Every second check is of the neighbour** in the ring of ids. With purely random checks, one node in a hundred
 //!   isn't checked for five rounds. A paused node needs that time.
-//! - **Timeouts adapt.** Late answers and refuted suspicions extend them, up to eight times.
+//! - **Timeouts adapt.** Late answers and refuted suspicions extend them, up to eight times. A probe also allows for the
+//!   measured distance, which is no congestion.
 //! - **An overload reduces the traffic.** Probes become rarer and have one helper, and there are no broadcasts and no
 //!   probes out of turn. Otherwise false suspicions add load, which causes more of them, and the cluster never recovers.
 //! - **A pause doesn't count.** Deadlines are in the time that this process has run. A process that wakes after an
@@ -43,6 +44,7 @@ mod congestion;
 mod machine;
 pub mod machine_probes;
 mod peer;
+pub mod round_trip;
 mod wire;
 
 #[cfg(test)]
@@ -146,6 +148,8 @@ pub enum PeerEvent {
     },
     /// A living node answers this one directly, or only through others.
     Path { node: NodeId, is_direct: bool },
+    /// The time to the node and back is known, or has changed.
+    RoundTrip { node: NodeId, time: Duration },
     /// Facts that the node reports about itself.
     Facts {
         node: NodeId,

@@ -6,6 +6,7 @@ use std::time::Duration;
 use mill_model::{NodeId, Timings};
 
 use crate::Liveness;
+use crate::round_trip::RoundTrip;
 use crate::wire::{PeerRecord, WITNESSES};
 
 /// Part of a row that is passed on: the state or the facts.
@@ -27,6 +28,7 @@ pub(crate) struct Peer {
     pub(crate) detours: u32,
     /// Time of its last own answer.
     pub(crate) answered_at: Option<Duration>,
+    pub(crate) round_trip: RoundTrip,
     /// Time when the peer last became a suspect, or denied it.
     since: Duration,
     /// Number of times that the peer's state and its facts were passed on since they changed.
@@ -42,6 +44,7 @@ impl Peer {
             is_down: false,
             detours: 0,
             answered_at: None,
+            round_trip: RoundTrip::default(),
             since: Duration::ZERO,
             told: [u32::MAX; 2],
         }

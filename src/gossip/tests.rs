@@ -77,6 +77,8 @@ struct Net {
     doubling: u64,
     /// Longest way; the shortest is a tenth of it.
     delay: Duration,
+    /// Further time for each way between a node with an odd id and one with an even id.
+    distance: Duration,
     /// Time that each datagram takes on a resource that all nodes share, such as a CPU or an uplink.
     cost: Duration,
     /// Time at which that resource has handled its queue.
@@ -106,6 +108,7 @@ impl Net {
             loss: 0,
             doubling: 0,
             delay: ms(2),
+            distance: Duration::ZERO,
             cost: Duration::ZERO,
             busy_until: Duration::ZERO,
             island: BTreeSet::new(),
@@ -205,7 +208,8 @@ impl Net {
             return;
         }
         let lag = self.nodes.get(&packet.to).map_or(Duration::ZERO, |node| node.lag);
-        let way = self.delay / 10 + self.up_to(self.delay * 9 / 10) + self.up_to(lag);
+        let distance = self.distance * u32::from(packet.from.0 % 2 != packet.to.0 % 2);
+        let way = distance + self.delay / 10 + self.up_to(self.delay * 9 / 10) + self.up_to(lag);
         if self.busy_until > self.now + QUEUE_MAX {
             return;
         }

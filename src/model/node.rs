@@ -168,6 +168,9 @@ pub type Labels = BTreeMap<LabelName, LabelValue>;
 /// The label with the address at which clients reach a node behind NAT.
 pub const PUBLIC_ADDRESS: &str = "public-address";
 
+/// The label that names what fails together, such as a data centre.
+pub const ZONE: &str = "zone";
+
 /// Returns the address of a node for URLs and DNS records.
 pub fn public_address(labels: &Labels, advertise: std::net::IpAddr) -> std::net::IpAddr {
     labels.get(PUBLIC_ADDRESS).and_then(|value| value.as_str().parse().ok()).unwrap_or(advertise)

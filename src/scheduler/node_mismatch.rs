@@ -8,6 +8,8 @@ use mill_model::names::VolumeName;
 use mill_model::spec::DeviceRequest;
 use mill_model::{AllocId, Bytes, LabelValue, Millicores, NodeName, Resources, WorkloadName};
 
+use crate::affinity::Presence;
+
 /// Reason for which a node takes no replicas at all.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NodeUnavailable {
@@ -36,6 +38,18 @@ pub enum NodeMismatch {
     },
     /// The replica belongs on another node.
     OtherNode { wanted: NodeName },
+    /// It has a label that a constraint forbids.
+    ForbiddenLabel { label: String, value: LabelValue },
+    /// A constraint forbids it by name.
+    ForbiddenNode,
+    /// A constraint asks for the other role.
+    Role { is_primary: bool },
+    /// It has as many replicas of the service as a node may have.
+    MaxPerNode { max: u32 },
+    /// It has a service that must stay apart from the replica.
+    Rival { name: WorkloadName, presence: Presence },
+    /// It lacks a service that the replica must run beside.
+    NoCompanion { name: WorkloadName },
     /// Its settings don't allow this path to be mounted.
     Mount { source: String },
     /// It has no device of this kind.
@@ -104,6 +118,23 @@ impl fmt::Display for NodeMismatch {
                 write!(f, "would exceed the limit of {max} cloud volumes per server")
             }
             Self::OtherNode { wanted } => write!(f, "it belongs on {wanted}"),
+            Self::ForbiddenLabel { label, value } => {
+                write!(f, "its label {label} is {value}, which a constraint excludes")
+            }
+            Self::ForbiddenNode => f.write_str("a constraint excludes it by name"),
+            Self::Role { is_primary: true } => {
+                f.write_str("is a primary (manager), and a constraint asks for a worker")
+            }
+            Self::Role { is_primary: false } => {
+                f.write_str("isn't a primary (manager), which a constraint asks for")
+            }
+            Self::MaxPerNode { max } => {
+                write!(f, "has reached the limit of replicas per node, which is {max}")
+            }
+            Self::Rival { name, presence } => {
+                write!(f, "{} {name}, which `apart-from` forbids", describe(*presence))
+            }
+            Self::NoCompanion { name } => write!(f, "doesn't run {name}, which `beside` requires"),
             Self::Mount { source } => write!(f, "its `allow-mounts` doesn't have {source}"),
             Self::NoDevice { kind } => write!(f, "has no {kind}"),
             Self::Devices { wanted, free } => {
@@ -131,6 +162,14 @@ impl fmt::Display for NodeMismatch {
     }
 }
 
+const fn describe(presence: Presence) -> &'static str {
+    match presence {
+        Presence::Replica | Presence::LeavingReplica => "runs",
+        Presence::Data | Presence::ArrivingData => "has the data of",
+        Presence::Copy => "has a copy for the failover of",
+    }
+}
+
 /// No node fits.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unplaceable {
@@ -144,6 +183,21 @@ impl Unplaceable {
         self.misfits.values().find_map(|misfit| match misfit {
             NodeMismatch::Volume { volume, node, is_removed } => {
                 Some((volume, node, self.misfits.get(node).filter(|_| !is_removed)))
+            }
+            _ => None,
+        })
+    }
+
+    /// Returns the way out if a rule between replicas, or a role, keeps the replica off a node that would otherwise suit it.
+    pub fn rule_hint(&self) -> Option<String> {
+        self.misfits.values().find_map(|misfit| match misfit {
+            NodeMismatch::MaxPerNode { .. } => Some("add a node, run fewer replicas, or raise the limit per node".to_owned()),
+            NodeMismatch::Rival { name, .. } => Some(format!(
+                "add a node, or remove `apart-from`; if this service and {name} have their volumes on one node, `mill volume move` parts them"
+            )),
+            NodeMismatch::NoCompanion { name } => Some(format!("start {name}, make room on its node, or remove `beside`")),
+            NodeMismatch::Role { is_primary: true } => {
+                Some("remove the constraint, or add a node with `--role secondary`; by default every node is a primary".to_owned())
             }
             _ => None,
         })

@@ -9,7 +9,8 @@ use std::cmp::Ordering;
 
 use mill_model::{AllocId, NodeId, PlacementPolicy};
 
-use crate::place::{CandidateNodes, NodeView, load};
+use crate::place::{CandidateNodes, load};
+use crate::request::NodeView;
 
 /// Least difference, in millionths, between the node's load before a move and the other node's load after it. A tenth of a
 /// node is more than a deploy or a crash changes all the time.
@@ -22,6 +23,8 @@ pub struct MovableService<'a> {
     pub candidates: CandidateNodes<'a>,
     /// Replicas and their nodes. Of several on one node the first is moved.
     pub replicas: Vec<(AllocId, NodeId)>,
+    /// True if a better spread over zones is reason enough for a move. No move makes it worse in either case.
+    pub follows_zones: bool,
 }
 
 /// Move of a replica to another node.
@@ -64,7 +67,7 @@ impl Iterator for Balancer<'_, '_> {
             for (replica, (_, node)) in movable.replicas.iter().enumerate() {
                 let is_first = !movable.replicas[..replica].iter().any(|(_, other)| other == node);
                 let Some(from) = position(&self.nodes, *node).filter(|_| is_first) else { continue };
-                let Some((improvement, to)) = movable.candidates.better(&self.nodes, from) else { continue };
+                let Some((improvement, to)) = movable.better(&self.nodes, from) else { continue };
                 if best.is_none_or(|(known, ..)| improvement > known) {
                     best = Some((improvement, service, replica, to));
                 }
@@ -77,30 +80,37 @@ impl Iterator for Balancer<'_, '_> {
         let moved = ReplicaMove { alloc: alloc.clone(), from: *node, to: self.nodes[to].id };
         *node = moved.to;
         let from = position(&self.nodes, moved.from)?;
-        movable.candidates.move_replica(from, to);
+        movable.candidates.move_replica(&mut self.nodes, from, to);
         self.nodes[from].free = self.nodes[from].free.plus(wanted);
         self.nodes[to].free = self.nodes[to].free.minus(wanted);
         Some(moved)
     }
 }
 
-impl CandidateNodes<'_> {
+impl MovableService<'_> {
     /// Returns the position of the best node for a replica that is on the node at `from`. `None` if it is well placed.
     fn better(&self, nodes: &[NodeView<'_>], from: usize) -> Option<(Improvement, usize)> {
-        let wanted = self.resources();
+        let candidates = &self.candidates;
+        let wanted = candidates.resources();
         let NodeView { capacity, free, .. } = nodes[from];
         let (before, left) = (load(capacity, free), load(capacity, free.plus(wanted)));
         let improvement = |to: usize| {
             let after = load(nodes[to].capacity, nodes[to].free.minus(wanted));
             let relief = before.saturating_sub(after);
-            let relieves = left < before && relief >= RELIEF_MIN && self.policy() == PlacementPolicy::Spread;
-            match self.compare_replicas(to, from) {
-                Ordering::Less => Some((Improvement { spreads: true, relief }, to)),
-                Ordering::Equal if relieves => Some((Improvement { spreads: false, relief }, to)),
+            let relieves =
+                left < before && relief >= RELIEF_MIN && candidates.policy() == PlacementPolicy::Spread;
+            match candidates.compare_replicas(to, from) {
+                (Ordering::Less, _) => Some((Improvement { spreads: true, relief }, to)),
+                (Ordering::Equal, Ordering::Less) if self.follows_zones => {
+                    Some((Improvement { spreads: true, relief }, to))
+                }
+                (Ordering::Equal, Ordering::Less | Ordering::Equal) if relieves => {
+                    Some((Improvement { spreads: false, relief }, to))
+                }
                 _ => None,
             }
         };
-        let fits = self.open_to(nodes).filter(|to| *to != from);
+        let fits = candidates.open_to(nodes).filter(|to| *to != from);
         // The first of equals has the lowest id.
         fits.filter_map(improvement).reduce(|best, next| if next.0 > best.0 { next } else { best })
     }

@@ -1,5 +1,7 @@
 //! Says whether each project survives the failure of a node, and what to change if it doesn't.
 
+mod zones;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use mill_api::plan::NodeRefusal;
@@ -10,8 +12,10 @@ use mill_fsm::{Cluster, Step};
 use mill_model::availability::{FailureCause, FailureOutcome, Verdict};
 use mill_model::limits::IMAGE_COPIES;
 use mill_model::spec::pinned_node;
-use mill_model::{ProjectName, ProjectSpec, ServiceSpec, VolumeId};
+use mill_model::{ProjectName, ProjectSpec, ServiceSpec, VolumeId, Workload};
+use mill_scheduler::Unplaceable;
 
+pub use self::zones::broken_in_zones;
 use crate::mirrors::INSTALL_DRBD;
 use crate::warnings::Warning;
 use crate::{View, client_paths, node_name};
@@ -65,20 +69,31 @@ pub(crate) fn warnings(view: &View<'_>) -> Vec<Warning> {
     }
     let layout = Layout::new(view.cluster, &view.down);
     let mut losses = requirements::unmet(&layout, &view.voters);
-    losses.retain(|loss| loss.node.is_some() && !may_end_with_deploy(view.cluster, loss));
+    losses.retain(|loss| {
+        loss.node.is_some() && !may_end_with_deploy(view.cluster, &loss.workload, &loss.obstacle)
+    });
     let warning = |verdict: Verdict| {
         let detail = format!(": {}: {}", verdict.summary(), verdict.causes.first()?.reason);
         Some(Warning::new(Alarm::Availability, &verdict.project, detail).in_project(&verdict.project))
     };
-    judge(view.cluster, &layout, &losses).into_iter().filter_map(warning).collect()
+    let mut warnings: Vec<Warning> =
+        judge(view.cluster, &layout, &losses).into_iter().filter_map(warning).collect();
+    warnings.extend(zones::warnings(view, &layout, |project| {
+        losses.iter().all(|it| it.workload.project != *project)
+    }));
+    warnings
 }
 
 /// A deploy passes through states with too few replicas or too little room. Its end brings no mirror or quorum back.
-fn may_end_with_deploy(cluster: &Cluster, loss: &Loss) -> bool {
-    cluster.active_deploy(&loss.workload.project).is_some()
+fn may_end_with_deploy(cluster: &Cluster, workload: &Workload, obstacle: &Obstacle) -> bool {
+    cluster.active_deploy(&workload.project).is_some()
         && !matches!(
-            loss.obstacle,
-            Obstacle::Mirror(_) | Obstacle::NoDrbd | Obstacle::SectorSize | Obstacle::NoQuorum
+            obstacle,
+            Obstacle::NoZones
+                | Obstacle::Mirror(_)
+                | Obstacle::NoDrbd
+                | Obstacle::SectorSize
+                | Obstacle::NoQuorum
         )
 }
 
@@ -91,6 +106,7 @@ fn judge(cluster: &Cluster, layout: &Layout<'_>, losses: &[Loss]) -> Vec<Verdict
             outcome: FailureOutcome::Survives,
             causes: vec![],
             unknown: vec![],
+            zones: None,
         });
         verdict.required |= spec.requires_high_availability();
         for unknown in unknowns(cluster, spec) {
@@ -114,6 +130,7 @@ fn judge_for_clients(view: &View<'_>, layout: &Layout<'_>, down: &DownNodes) -> 
             client_paths::causes(view.cluster, down, spec).into_iter().for_each(|it| add_cause(verdict, it));
         }
     }
+    zones::judge(view, layout, down, &mut verdicts);
     verdicts
 }
 
@@ -138,14 +155,28 @@ fn offer_disposable(names: &[&str], path: &str) -> String {
 }
 
 fn describe(cluster: &Cluster, Loss { workload, node, obstacle }: &Loss) -> FailureCause {
+    let (reason, remedy) = explain(cluster, workload, obstacle, "on that node");
+    let nodes = node.iter().map(|node| node_name(cluster, *node)).collect();
+    FailureCause { nodes, outcome: outcome(obstacle), reason, remedy }
+}
+
+const fn outcome(obstacle: &Obstacle) -> FailureOutcome {
+    match obstacle {
+        Obstacle::Standby(_) | Obstacle::RunsOnce | Obstacle::NoQuorum => FailureOutcome::NeedsCommand,
+        _ => FailureOutcome::Stops,
+    }
+}
+
+/// Returns the reason and the remedy. `there` names the place that fails.
+fn explain(cluster: &Cluster, workload: &Workload, obstacle: &Obstacle, there: &str) -> (String, String) {
     let (project, service) = (&workload.project, &workload.name);
-    let (reason, remedy) = match obstacle {
+    match obstacle {
         Obstacle::NotRunning => {
             (format!("no node runs {service}"), format!("`mill why {workload}` says why, and what to do"))
         }
         Obstacle::Standby(name) => describe_standby(cluster, &VolumeId::new(project, name)),
         Obstacle::Volume { name, path } => (
-            format!("{service} needs the volume {name}, which is only on that node"),
+            format!("{service} needs the volume {name}, which is only {there}"),
             format!("`availability: high` mirrors it on a second node{}", offer_disposable(&[service.as_str(), name.as_str()], path)),
         ),
         Obstacle::Mirror(name) => (
@@ -170,7 +201,7 @@ fn describe(cluster: &Cluster, Loss { workload, node, obstacle }: &Loss) -> Fail
             format!("`availability: high` mirrors it if the service has one replica{}", offer_disposable(&[service.as_str()], path)),
         ),
         Obstacle::Directory(path) => (
-            format!("the directory {path} is only on that node"),
+            format!("the directory {path} is only {there}"),
             "mount a named volume in its place, and copy the files with `mill up --move-data`".to_owned(),
         ),
         Obstacle::SetUp { task, volume } => (
@@ -188,26 +219,30 @@ fn describe(cluster: &Cluster, Loss { workload, node, obstacle }: &Loss) -> Fail
             "the other nodes have no quorum without it, until `mill recover` is run".to_owned(),
             "the cluster needs three nodes that are up: `mill node add`".to_owned(),
         ),
-        Obstacle::NoNode(unplaceable) => (
-            format!(
-                "no other node can run {service}: {}",
-                NodeRefusal::in_short(&crate::node_refusals(unplaceable))
-            ),
-            "add a node, reserve less, or loosen its placement; a mounted path of a node also keeps it there"
-                .to_owned(),
-        ),
+        Obstacle::NoNode(unplaceable) => describe_no_node(workload, unplaceable),
         Obstacle::Image(image) => (
             format!("no other node has the image {}", image.repository),
             "the nodes copy it automatically; `mill image list` shows its nodes".to_owned(),
         ),
-    };
-    let needs_command = matches!(obstacle, Obstacle::Standby(_) | Obstacle::RunsOnce | Obstacle::NoQuorum);
-    FailureCause {
-        nodes: node.iter().map(|node| node_name(cluster, *node)).collect(),
-        outcome: if needs_command { FailureOutcome::NeedsCommand } else { FailureOutcome::Stops },
-        reason,
-        remedy,
+        Obstacle::MirrorInZone => (
+            format!("both copies of the data of {service} are {there}"),
+            "`availability: multi-zone` moves the mirror to another zone, if a node there has DRBD and room".to_owned(),
+        ),
+        Obstacle::CloudVolume(name) => (
+            format!("the cloud volume {name} is only {there}"),
+            "use a volume on the node's own disk, which `availability: multi-zone` mirrors".to_owned(),
+        ),
+        Obstacle::NoZones => ("the nodes aren't in different zones".to_owned(), zones::LABEL_NODES.to_owned()),
     }
+}
+
+fn describe_no_node(workload: &Workload, unplaceable: &Unplaceable) -> (String, String) {
+    let reasons = NodeRefusal::in_short(&crate::node_refusals(unplaceable));
+    (
+        format!("no other node can run {}: {reasons}", workload.name),
+        "add a node, reserve less, or loosen its placement; a mounted path of a node also keeps it there"
+            .to_owned(),
+    )
 }
 
 fn describe_standby(cluster: &Cluster, id: &VolumeId) -> (String, String) {

@@ -1,4 +1,4 @@
-//! Judges whether clients still find a service after a node fails: by a host name, or at a published port.
+//! Judges whether clients still find a service after a node or a zone fails: by a host name, or at a published port.
 
 use std::net::IpAddr;
 
@@ -6,7 +6,7 @@ use mill_control::domains::{candidates, only_node, unnamed_nodes};
 use mill_control::leader::DownNodes;
 use mill_fsm::domain::Domain;
 use mill_fsm::{Cluster, Node};
-use mill_model::availability::{FailureCause, FailureOutcome};
+use mill_model::availability::{FailureCause, FailureOutcome, ZoneCause};
 use mill_model::node::public_address;
 use mill_model::route::{ANY_HOST, PublishedPort, wildcard_above};
 use mill_model::{NodeName, ServiceSpec};
@@ -26,6 +26,51 @@ pub(crate) fn causes(cluster: &Cluster, down: &DownNodes, spec: &ServiceSpec) ->
                 format!("{} publishes port {} only at that node's address", spec.name, port.at),
                 "publish it without an address, so that every node opens it",
             ));
+        }
+    }
+    causes
+}
+
+/// As [`causes`], for the loss of each zone.
+pub(crate) fn zone_causes(cluster: &Cluster, down: &DownNodes, spec: &ServiceSpec) -> Vec<ZoneCause> {
+    let mut causes = vec![];
+    for zone in cluster.zones() {
+        let inside = cluster.nodes_in(zone);
+        let mut add = |reason: String, remedy: &str| {
+            let (zones, remedy) = (vec![zone.clone()], remedy.to_owned());
+            causes.push(ZoneCause { zones, outcome: FailureOutcome::Stops, reason, remedy });
+        };
+
+        for (name, domain) in spec.routes.iter().filter_map(|route| domain_of(cluster, &route.host)) {
+            let mut all = candidates(cluster, &domain.settings);
+            all.retain(|(node, _)| !down.contains(&node.facts.id));
+            let lost = || all.iter().filter(|(node, _)| inside.contains(&node.facts.id));
+            if domain.failure.is_some() && lost().any(|(_, address)| domain.published.contains(address)) {
+                add(
+                    format!("the DNS records of {name} aren't being updated"),
+                    "`mill status` shows the cause",
+                );
+            } else if !all.is_empty() && lost().count() == all.len() {
+                add(
+                    format!("no node that is up in another zone has an address for {name}"),
+                    "give nodes in other zones a public address, and add it with `mill domain add --address`",
+                );
+            }
+        }
+
+        let is_lost = |address: &IpAddr| {
+            inside
+                .iter()
+                .filter_map(|id| cluster.nodes.get(id))
+                .any(|node| addresses_of(node).contains(address))
+        };
+        for port in spec.listen.iter().filter(|port| outside_addresses(port).next().is_some()) {
+            if outside_addresses(port).all(is_lost) {
+                add(
+                    format!("{} publishes port {} only at addresses in that zone", spec.name, port.at),
+                    "publish it without an address, so that every node opens it",
+                );
+            }
         }
     }
     causes
@@ -125,10 +170,14 @@ fn published_nodes(cluster: &Cluster, domain: &Domain) -> Vec<NodeName> {
 /// Returns the node that has every address at which a port is open to other machines.
 fn only_node_of<'a>(cluster: &'a Cluster, port: &PublishedPort) -> Option<&'a Node> {
     outside_addresses(port).next()?;
-    cluster.nodes.values().find(|node| {
-        let own = [node.facts.advertise, public_address(&node.labels, node.facts.advertise)];
-        outside_addresses(port).all(|address| own.contains(address))
-    })
+    cluster
+        .nodes
+        .values()
+        .find(|node| outside_addresses(port).all(|address| addresses_of(node).contains(address)))
+}
+
+fn addresses_of(node: &Node) -> [IpAddr; 2] {
+    [node.facts.advertise, public_address(&node.labels, node.facts.advertise)]
 }
 
 fn outside_addresses(port: &PublishedPort) -> impl Iterator<Item = &IpAddr> {

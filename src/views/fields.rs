@@ -238,6 +238,13 @@ fn places(fields: &mut Fields, places: &[Place]) {
         Place::Label { label, is } => format!("{label}={is}"),
         Place::Spread { label } => format!("spread over {label}"),
         Place::Node { name } => format!("on {name}"),
+        Place::NotLabel { label, is } => format!("{label}!={is}"),
+        Place::NotNode { name } => format!("not on {name}"),
+        Place::Primary { is: true } => "on a primary".to_owned(),
+        Place::Primary { is: false } => "not on a primary".to_owned(),
+        Place::MaxPerNode { replicas } => format!("at most {replicas} per node"),
+        Place::Beside { service } => format!("beside {service}"),
+        Place::ApartFrom { service } => format!("apart from {service}"),
     };
     fields.list("place", places.iter().map(place));
 }

@@ -6,10 +6,11 @@ use mill_api::mirrors::MirrorStatus;
 use mill_api::status::Alarm;
 use mill_api::why::Reason;
 use mill_control::leader::disks::is_away;
-use mill_control::leader::mirrors::{LACKS_DRBD, choose_secondary, choose_successor};
+use mill_control::leader::mirrors::{LACKS_DRBD, choose_secondary, choose_successor, requires_zones};
 use mill_control::leader::transfers::group_of;
 use mill_fsm::mirror::{Growth, GrowthPhase, Mirror, MirrorPhase, OldCopy};
 use mill_fsm::transfer::TransferState;
+use mill_fsm::zone::FAR;
 use mill_fsm::{Alloc, Cluster};
 use mill_model::limits::VOLUME_NEARLY_FULL_PERCENT;
 use mill_model::{NodeId, VolumeId, Workload};
@@ -46,7 +47,14 @@ pub fn status(view: &View<'_>, id: &VolumeId) -> Option<MirrorStatus> {
         stays_because: successor.and_then(Result::err),
         replaces: mirror.former.map(|copy| view.node_name(copy.node)),
         delays_services,
+        round_trip_ms: distance_ms(cluster, mirror),
     })
+}
+
+/// Returns the round trip to a secondary that is far.
+fn distance_ms(cluster: &Cluster, mirror: &Mirror) -> Option<u32> {
+    let time = cluster.round_trip(mirror.pair.primary, mirror.pair.secondary?);
+    u32::try_from(time.as_millis()).ok().filter(|_| time >= FAR)
 }
 
 /// Explains a replica that starts only when the mirror has its volume's new data.
@@ -145,7 +153,22 @@ pub(crate) fn warnings(view: &View<'_>) -> Vec<Warning> {
         };
         Some(Warning::new(Alarm::Mirror, &id, format!(": {id}: {trouble}")).in_project(&id.project))
     };
-    view.cluster.mirrors.values().filter_map(warning).collect()
+    let mirrors = || view.cluster.mirrors.values();
+    mirrors().filter_map(warning).chain(mirrors().filter_map(|it| distance_warning(view, it))).collect()
+}
+
+/// A mirror that requires another zone is far on purpose, and one that moves is so only for a while.
+fn distance_warning(view: &View<'_>, mirror: &Mirror) -> Option<Warning> {
+    let cluster = view.cluster;
+    let millis = distance_ms(cluster, mirror)?;
+    let id = mirror.volume_ids().next()?;
+    if cluster.transfer_of(&id).is_some() || requires_zones(cluster, (&id.project, &group_of(cluster, &id))) {
+        return None;
+    }
+
+    let (primary, secondary) = (view.node_name(mirror.pair.primary), view.node_name(mirror.pair.secondary?));
+    let detail = format!(": {id}: each waits {millis} ms for the way from {primary} to {secondary} and back");
+    Some(Warning::new(Alarm::MirrorFar, &id, detail).in_project(&id.project))
 }
 
 /// Finds a volume that can't grow on its secondary. The mirror is still in sync.

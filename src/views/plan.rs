@@ -237,7 +237,7 @@ fn refusal(cluster: &Cluster, project: &ProjectName, forecast: &Forecast) -> Opt
                     "a deploy would wait until its deadline for a matching node: `mill node label NODE {label}`"
                 )
             }
-            None => super::failures::volume_hint(cluster, project, unplaceable).unwrap_or_else(|| {
+            None => super::failures::volume_hint(cluster, project, unplaceable).or_else(|| unplaceable.rule_hint()).unwrap_or_else(|| {
                 "a deploy would wait for capacity until its deadline; reserve fewer resources or add capacity".to_owned()
             }),
         }),

@@ -44,18 +44,19 @@ pub fn reasons(view: &View<'_>, workload: &Workload) -> Vec<Reason> {
     let mut failing: Vec<Reason> =
         live.iter().filter_map(|alloc| sealed(view, alloc).or_else(|| failing(view, alloc))).collect();
     failing.sort_by_key(|reason| reason.since);
-    let unplaced =
-        explain(view.cluster, &view.down, workload).map(|unplaceable| Reason {
-            what: "no node can take its next replica".to_owned(),
-            nodes: node_refusals(&unplaceable),
-            hint: Some(match unplaceable.wants_label() {
-                Some(label) => format!("`mill node label NODE {label}` lets it run on that node"),
-                None => failures::volume_hint(view.cluster, &workload.project, &unplaceable).unwrap_or_else(
-                    || "it is placed as soon as it fits; `mill nodes` shows what is free".to_owned(),
-                ),
-            }),
-            ..reason(String::new())
-        });
+    let unplaced = explain(view.cluster, &view.down, workload).map(|unplaceable| Reason {
+        what: "no node can take its next replica".to_owned(),
+        nodes: node_refusals(&unplaceable),
+        hint: Some(match unplaceable.wants_label() {
+            Some(label) => format!("`mill node label NODE {label}` lets it run on that node"),
+            None => failures::volume_hint(view.cluster, &workload.project, &unplaceable)
+                .or_else(|| unplaceable.rule_hint())
+                .unwrap_or_else(|| {
+                    "it is placed as soon as it fits; `mill nodes` shows what is free".to_owned()
+                }),
+        }),
+        ..reason(String::new())
+    });
     let coming = live.iter().filter_map(|alloc| coming(view, alloc));
     missing_data::reasons(view.cluster, workload)
         .into_iter()

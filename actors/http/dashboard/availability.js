@@ -5,7 +5,9 @@ import { age } from "./units.js";
 
 /**
  * @typedef {{nodes: string[], reason: string, remedy: string}} Cause
- * @typedef {{project: string, outcome: "survives" | "needs_command" | "stops", causes: Cause[], unknown: string[]}} Verdict
+ * @typedef {"survives" | "needs_command" | "stops"} Outcome
+ * @typedef {{outcome: Outcome, causes: {zones: string[], reason: string, remedy: string}[]}} ZoneVerdict
+ * @typedef {{project: string, outcome: Outcome, causes: Cause[], unknown: string[], zones?: ZoneVerdict}} Verdict
  * @typedef {{node: string, began_at: string, summary: string}} Incident
  */
 
@@ -15,16 +17,29 @@ const OUTCOMES = {
   stops: "stops if a node fails",
 };
 
+const ZONE_OUTCOMES = {
+  survives: "It survives the loss of any one zone.",
+  needs_command: "It needs a command if a zone is lost.",
+  stops: "It stops if a zone is lost.",
+};
+
 /** @param {Cause} cause */
 const causeItem = ({ nodes, reason, remedy }) => {
   const place = nodes.length > 0 ? `${nodes.join(", ")}: ` : "";
   return h("li", {}, place + reason, h("div", { class: "faint" }, remedy));
 };
 
+/** @param {ZoneVerdict} verdict */
+const zonePart = ({ outcome, causes }) => {
+  const items = causes.map((cause) => causeItem({ ...cause, nodes: cause.zones }));
+  return h("div", {}, ZONE_OUTCOMES[outcome], items.length > 0 && h("ul", {}, items));
+};
+
 /** @param {Verdict} verdict */
-const verdictCard = ({ project, outcome, causes, unknown }) => {
+const verdictCard = ({ project, outcome, causes, unknown, zones }) => {
   const items = [...causes.map(causeItem), ...unknown.map((it) => h("li", { class: "faint" }, `Unknown: ${it}`))];
-  return h("div", { class: "card" }, `${project} ${OUTCOMES[outcome]}`, items.length > 0 && h("ul", {}, items));
+  const list = items.length > 0 && h("ul", {}, items);
+  return h("div", { class: "card" }, `${project} ${OUTCOMES[outcome]}`, list, zones !== undefined && zonePart(zones));
 };
 
 /**

@@ -1,10 +1,12 @@
 //! Handles user requests that describe nodes or act on them.
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::sync::Arc;
 
 use mill_api::nodes::{
-    self, LabelRequest, Member, Node, NodeKnowledge, NodeState, RebootForecast, RemoveQuery, RemovedNode,
+    self, DrainRequest, LabelRequest, Member, Node, NodeKnowledge, NodeState, RebootForecast, RemoveQuery,
+    RemovedNode,
 };
 use mill_api::{ApiError, Code};
 use mill_control::leases::holds_lease;
@@ -22,6 +24,7 @@ pub(crate) fn serve(router: &mut Router) {
         .serve(nodes::LIST, list)
         .serve(nodes::LABEL, label)
         .serve(nodes::DRAIN, drain)
+        .serve(nodes::DRAIN_SEVERAL, drain_several)
         .serve(nodes::DRAIN_STATELESS, drain_stateless)
         .serve(nodes::REBOOT_FORECAST, reboot_forecast)
         .serve(nodes::RESUME, resume)
@@ -61,6 +64,33 @@ async fn label(Call { server, caller, .. }: Call, name: NodeName, request: Label
 
 async fn drain(Call { server, caller, .. }: Call, name: NodeName) -> Answer<Node> {
     set_draining(&server, &caller, &name, |node| Command::DrainNode { node, drains: true }).await
+}
+
+async fn drain_several(Call { server, caller, .. }: Call, request: DrainRequest) -> Answer<Vec<Node>> {
+    if request.nodes.is_empty() {
+        return Err(
+            ApiError::new(Code::BadRequest, "the request names no node").hint("`mill nodes` lists them")
+        );
+    }
+    let cluster = server.cluster();
+    let mut ids = BTreeSet::new();
+    for name in &request.nodes {
+        ids.insert(lookup::node(&cluster, name)?.facts.id);
+    }
+
+    let names: Vec<&str> = request.nodes.iter().map(NodeName::as_str).collect();
+    server
+        .propose(&caller.doing(&names.join(" ")), Command::DrainNodes(ids.iter().copied().collect()))
+        .await?;
+    let is_so =
+        |cluster: &Arc<Cluster>| ids.iter().filter_map(|id| cluster.nodes.get(id)).all(|it| it.drains);
+    let cluster = server.reaches(is_so).await;
+    let view = server.view(&cluster);
+    Ok(ids
+        .iter()
+        .filter_map(|id| cluster.nodes.get(id))
+        .map(|it| mill_views::nodes::node(&view, it))
+        .collect())
 }
 
 async fn drain_stateless(Call { server, caller, .. }: Call, name: NodeName) -> Answer<Node> {

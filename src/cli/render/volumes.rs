@@ -95,7 +95,10 @@ fn mirror_cell(row: &mut Table, mirror: Option<&MirrorStatus>) {
         return;
     };
     let text = match (&mirror.node, &mirror.problem, mirror.copied_percent) {
-        (Some(node), ..) if mirror.in_sync => format!("{node}, in sync"),
+        (Some(node), ..) if mirror.in_sync => match mirror.round_trip_ms {
+            Some(millis) => format!("{node}, in sync, {millis} ms away"),
+            None => format!("{node}, in sync"),
+        },
         (Some(node), Some(_), _) => format!("{node}, not in sync"),
         (Some(node), None, Some(percent)) => format!("{node}, {percent}% copied"),
         (Some(node), None, None) => format!("{node}, connecting"),

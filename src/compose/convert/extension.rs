@@ -210,6 +210,7 @@ fn value(field: &Field, written: &str) -> String {
     let is_number =
         written.parse::<f64>().is_ok() && written.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
     match flag(written) {
+        _ if matches!(field.name, "beside" | "apart-from") => text(&super::names::of(written)),
         Some(flag) if field.takes_boolean() => format!("#{flag}"),
         _ if is_number && field.takes_number() => written.to_owned(),
         _ => text(written),

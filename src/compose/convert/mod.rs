@@ -17,6 +17,7 @@ mod mounts;
 mod names;
 mod networks;
 mod page;
+mod placement;
 mod ports;
 mod private_files;
 mod proxies;

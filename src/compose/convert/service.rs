@@ -90,38 +90,13 @@ impl<'a> Converter<'a> {
         let availability = service.get("x-mill.availability").or(self.model.tree.get("x-mill.availability"));
         let order = service.get("deploy.update_config.order").filter(|order| order.text() == "stop-first");
         if let Some(order) = order
-            && availability.is_some_and(|it| it.text() == "high")
+            && availability.is_some_and(|it| matches!(it.text(), "high" | "multi-zone"))
             && service.get("x-mill.disposable").is_some()
         {
             self.warning(
                 differs(order.span, "this service can run twice in a network partition")
                     .because("a service with a volume holds no lease, even if the volume is disposable")
                     .hint("if it is a scheduler, replace the volume with `tmpfs`; otherwise remove `order`"),
-            );
-        }
-    }
-
-    pub(super) fn placement(&mut self, workload: &mut Workload<'_>) {
-        for node in workload.service.items("deploy.placement.constraints") {
-            let line = Line::new("place", node.span);
-            match node.text().split_once("==").map(|(key, value)| (key.trim(), value.trim())) {
-                Some(("node.platform.os", "linux")) => {}
-                Some(("node.hostname", name)) => workload.add(line.field("node", text(name))),
-                Some((key, value)) if let Some(label) = key.strip_prefix("node.labels.") => {
-                    workload.add(line.field("label", text(label)).field("is", text(value)));
-                }
-                _ => {
-                    let problem = unsupported(node.span, "this constraint isn't supported")
-                        .because("Mill places by a label's value, or by a node's name");
-                    self.error(problem.hint("give the nodes a label with `mill node label`, and write `node.labels.NAME == VALUE`"));
-                }
-            }
-        }
-        for node in workload.service.items("deploy.placement.preferences") {
-            let label = node.text_at("spread");
-            workload.add(
-                Line::new("place", node.span)
-                    .field("spread", text(label.strip_prefix("node.labels.").unwrap_or(label))),
             );
         }
     }

@@ -284,9 +284,9 @@ pub(crate) const KEYS: &[Key] = keys! {
         "generic_resources" Any, Error("the scheduler tracks only CPU, memory and CDI devices", "use `devices`");
     }
     "services.deploy.placement" {
-        "constraints" Texts, Honoured("`node.labels.NAME == VALUE`, `node.hostname == NAME` and `node.platform.os == linux`. Others are errors.");
+        "constraints" Texts, Honoured("`node.labels.NAME`, `node.hostname`, `node.role` and `node.platform.os`, with `==` or `!=`. A manager is a node with the role `primary`. Other keys are errors.");
         "preferences" Maps(No), SAME;
-        "max_replicas_per_node" Number, Warning("replicas are spread evenly, without a limit", "`mode: global` runs one on each node");
+        "max_replicas_per_node" Number, Honoured("A start-first update doesn't count the replicas that it replaces.");
     }
     "services.deploy.placement.preferences" {
         "spread" Text, SAME;

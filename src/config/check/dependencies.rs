@@ -1,13 +1,14 @@
-//! `depends-on` names what is in the file, and never leads back to where it began.
+//! `depends-on` names what is in the file, and never leads back to where it began, also not by way of `beside`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use mill_model::names::WorkloadName;
+use mill_model::spec::Place;
 
 use crate::code::Code;
 use crate::draft::{Project, Workload};
 use crate::raw_diagnostic::{DiagnosticSink, RawDiagnostic, did_you_mean};
-use crate::span::Spanned;
+use crate::span::{Span, Spanned};
 
 /// Dependencies of each service and task, by name.
 type Graph<'a> = BTreeMap<&'a WorkloadName, &'a [Spanned<WorkloadName>]>;
@@ -15,8 +16,9 @@ type Graph<'a> = BTreeMap<&'a WorkloadName, &'a [Spanned<WorkloadName>]>;
 pub(super) fn check(project: &Project, out: &mut DiagnosticSink) {
     let named = |workload: &'_ Workload| workload.name.as_ref().ok().map(|name| name.value.clone());
     let names: BTreeSet<WorkloadName> = project.workloads.iter().filter_map(named).collect();
+    let awaited: Vec<_> = project.workloads.iter().map(awaited).collect();
     let mut graph = Graph::new();
-    for workload in &project.workloads {
+    for (workload, awaited) in project.workloads.iter().zip(&awaited) {
         for wanted in workload.depends_on.iter().filter(|wanted| !names.contains(&wanted.value)) {
             let message = format!("there is no service or task `{}`", wanted.value);
             let hint = did_you_mean(wanted.value.as_str(), names.iter().map(WorkloadName::as_str));
@@ -26,15 +28,25 @@ pub(super) fn check(project: &Project, out: &mut DiagnosticSink) {
             out.error(RawDiagnostic::new(Code::UnknownDependency, wanted.span, message).hint(hint));
         }
         if let Ok(name) = &workload.name {
-            graph.insert(&name.value, &workload.depends_on);
+            graph.insert(&name.value, awaited);
         }
     }
-    report_cycles(graph, out);
+    let rules: Vec<Span> = project.workloads.iter().flat_map(|it| &it.place).map(|rule| rule.span).collect();
+    report_cycles(graph, &rules, out);
+}
+
+/// A workload starts after the services that it runs beside.
+fn awaited(workload: &Workload) -> Vec<Spanned<WorkloadName>> {
+    let companions = workload.place.iter().filter_map(|rule| match &rule.value {
+        Place::Beside { service } => Some(Spanned::new(service.clone(), rule.span)),
+        _ => None,
+    });
+    workload.depends_on.iter().cloned().chain(companions).collect()
 }
 
 /// Takes away, again and again, what waits for nothing that is left. The rest leads into cycles; each is
 /// reported once, by walking along it.
-fn report_cycles(mut graph: Graph<'_>, out: &mut DiagnosticSink) {
+fn report_cycles(mut graph: Graph<'_>, rules: &[Span], out: &mut DiagnosticSink) {
     let mut waiters: BTreeMap<&WorkloadName, Vec<&WorkloadName>> = BTreeMap::new();
     let mut open: BTreeMap<&WorkloadName, usize> = BTreeMap::new();
     for (name, wanted) in &graph {
@@ -57,12 +69,17 @@ fn report_cycles(mut graph: Graph<'_>, out: &mut DiagnosticSink) {
         }
     }
     while let Some(start) = graph.keys().next().copied() {
-        report_cycle_from(start, &mut graph, out);
+        report_cycle_from(start, &mut graph, rules, out);
     }
 }
 
 /// Walks from `start` until it meets its own path or what was walked before, and takes the walked out.
-fn report_cycle_from<'a>(start: &'a WorkloadName, graph: &mut Graph<'a>, out: &mut DiagnosticSink) {
+fn report_cycle_from<'a>(
+    start: &'a WorkloadName,
+    graph: &mut Graph<'a>,
+    rules: &[Span],
+    out: &mut DiagnosticSink,
+) {
     let mut path: Vec<&'a Spanned<WorkloadName>> = Vec::new();
     let mut at = BTreeMap::from([(start, 0)]);
     let mut name = start;
@@ -91,7 +108,10 @@ fn report_cycle_from<'a>(start: &'a WorkloadName, graph: &mut Graph<'a>, out: &m
         1 => format!("`{}` waits for itself", last.value),
         _ => format!("`{}` waits for itself: {} → {shown}", last.value, last.value),
     };
-    let finding = RawDiagnostic::new(Code::DependencyCycle, first.span, message);
+    let mut finding = RawDiagnostic::new(Code::DependencyCycle, first.span, message);
+    if cycle.iter().any(|step| rules.contains(&step.span)) {
+        finding = finding.because("a service starts after the one that it runs `beside`");
+    }
     out.error(finding.hint(
         "remove one of these `depends-on`, and let the program retry until its dependency is available",
     ));

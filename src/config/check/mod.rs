@@ -3,6 +3,7 @@
 //! A rule looks at a draft with its places and adds what it finds; none relies on another having been kept, so
 //! that all is said at once. Each takes time in proportion to the file (n log n at most).
 
+mod affinity;
 mod allow;
 mod capabilities;
 pub(crate) mod cluster;
@@ -39,6 +40,7 @@ pub(crate) fn project(project: &Project, out: &mut DiagnosticSink) {
     volumes::check(project, out);
     dependencies::check(project, out);
     sidecars::check(project, out);
+    affinity::check(project, out);
     references::check(project, out);
     allow::check(project, out);
     routes::check(project, out);

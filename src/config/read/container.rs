@@ -6,7 +6,7 @@ use mill_model::image::{ImageError, ImageRef};
 use mill_model::limits;
 use mill_model::names::PortName;
 use mill_model::ports::Protocol;
-use mill_model::spec::{Place, Stop, defaults};
+use mill_model::spec::{Stop, defaults};
 
 use super::fields::{Field, Fields, refuse_annotations};
 use super::values::{self, Read, flag, missing, plain, text, wrong_type};
@@ -17,7 +17,7 @@ use crate::draft::{Argv, Container, Port, SecretFile, TemplateText, Variable, Vo
 use crate::kdl::{Entry, Node, Value, integer};
 use crate::raw_diagnostic::{DiagnosticSink, ErrorGuaranteed, RawDiagnostic, quote};
 use crate::span::Spanned;
-use crate::value::{label, mode, name, nfs, path, signal, user, variable};
+use crate::value::{mode, name, nfs, path, signal, user, variable};
 use crate::{interpolate, options};
 
 pub(super) fn read(fields: &Fields<'_>, out: &mut DiagnosticSink) -> Container {
@@ -341,36 +341,4 @@ fn stop(field: &Field<'_>, owner: &str, out: &mut DiagnosticSink) -> Stop {
     stop.grace = grace.map_or(stop.grace, |grace| grace.value);
     stop.drain = drain.map_or(stop.drain, |drain| drain.value);
     stop
-}
-
-/// `place label="zone" is="a"`, `place spread="zone"`
-pub(super) fn place(fields: &Fields<'_>, out: &mut DiagnosticSink) -> Vec<Spanned<Place>> {
-    fields.all("place").filter_map(|field| one_place(field, &fields.owner, out).ok()).collect()
-}
-
-fn one_place(
-    field: &Field<'_>,
-    owner: &str,
-    out: &mut DiagnosticSink,
-) -> Result<Spanned<Place>, ErrorGuaranteed> {
-    field.refuse_values(out);
-    let node = field.node.ok_or_else(|| missing(field, out))?;
-    let inner = Fields::of(node, field.known, owner, out);
-    let mut text = |name| inner.one(name).map(|field| label::read(field, out)).transpose();
-    let (label, is, spread) = (text("label"), text("is"), text("spread"));
-    let node = inner.one("node").map(|field| {
-        values::text(field, out).and_then(|text| name::read("node", &text.value, text.span, out))
-    });
-    let place = match (label?, is?, spread?, node.transpose()?) {
-        (Some(label), Some(is), None, None) => Place::Label { label, is },
-        (None, None, Some(label), None) => Place::Spread { label },
-        (None, None, None, Some(name)) => Place::Node { name: name.value },
-        _ => {
-            let finding = RawDiagnostic::new(Code::PlaceKind, field.whole, "`place` needs exactly one rule");
-            return Err(
-                out.error(finding.hint("write `place label=\"zone\" is=\"a\"` or `place spread=\"zone\"`"))
-            );
-        }
-    };
-    Ok(Spanned::new(place, field.whole))
 }

@@ -5,6 +5,7 @@ pub(crate) mod container;
 mod fields;
 mod health;
 mod implied_ports;
+mod place;
 mod ports;
 mod reach;
 mod resources;

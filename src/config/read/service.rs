@@ -59,7 +59,8 @@ pub(super) fn read(
         allow: reach::allow(&fields, project, out),
         aliases: aliases(&fields, out),
         availability: fields.one("availability").and_then(|field| {
-            let words = [Availability::Normal, Availability::High].map(|it| (it.word(), it));
+            let words =
+                [Availability::Normal, Availability::High, Availability::MultiZone].map(|it| (it.word(), it));
             Some(choice(field, &words, out).ok()?.value)
         }),
         disposable: disposable(&fields, out),
@@ -74,7 +75,7 @@ pub(super) fn read(
         span: head.span,
         container,
         kind: Kind::Service(Box::new(service)),
-        place: container::place(&fields, out),
+        place: super::place::read(&fields, out),
         depends_on,
         conditions,
     }

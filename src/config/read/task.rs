@@ -29,7 +29,7 @@ pub(super) fn read(field: &Field<'_>, out: &mut DiagnosticSink) -> Workload {
         span: head.span,
         container: container::read(&fields, out),
         kind: Kind::Task(Task { timeout, schedule, time_zone, overlap, on_deploy }),
-        place: container::place(&fields, out),
+        place: super::place::read(&fields, out),
         depends_on,
         conditions,
     }

@@ -1,28 +1,31 @@
-//! Finds the services that the failure of each node would stop.
+//! Finds the services that the failure of each node or zone would stop.
 //!
 //! It takes a node away, and asks the scheduler for the replacements of its replicas, in the leader's order. The simulation
 //! compares the result with the real failover.
 
 mod mirrors;
 pub mod requirements;
+mod zones;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use mill_fsm::mirror::mirrored_by;
 use mill_fsm::{Cluster, Step};
 use mill_model::names::VolumeName;
-use mill_model::spec::{UpdateOrder, is_disposable, pinned_node};
+use mill_model::spec::{UpdateOrder, companions, is_disposable, pinned_node};
 use mill_model::{
     ImageRef, NodeId, Phase, ProjectName, ProjectSpec, Resources, ServiceSpec, TaskSpec, VolumeId, Workload,
     WorkloadName,
 };
-use mill_scheduler::{CandidateNodes, NodeView, Request, Unplaceable};
+use mill_scheduler::{CandidateNodes, NodeView, Presence, Request, Unplaceable};
 
+pub use self::zones::ZoneLoss;
 use super::forecast::forecast;
 use super::lost_replicas::is_interchangeable;
-use super::placement::{DownNodes, give_back, host_port_clash, replicas, views_without};
+use super::node_views::{give_back, views_without};
+use super::placement::{DownNodes, host_port_clash, replicas};
 use super::transfers::group_of;
-use super::{MirrorRoom, disks};
+use super::{MirrorRoom, affinity, disks};
 
 /// A service that doesn't serve again automatically.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -65,6 +68,12 @@ pub enum Obstacle {
     NoNode(Unplaceable),
     /// No other node has this pushed image.
     Image(ImageRef),
+    /// Both copies of the service's data are in the zone.
+    MirrorInZone,
+    /// A cloud volume is lost with its data centre.
+    CloudVolume(VolumeName),
+    /// The nodes have fewer than two zones.
+    NoZones,
 }
 
 /// The nodes of all replicas, now or after a deploy.
@@ -79,14 +88,20 @@ pub struct Layout<'a> {
     /// The volumes that have a mirror, or are to get one.
     mirrored: BTreeSet<VolumeId>,
     room: MirrorRoom,
-    /// The services of the planned project that need a secondary, each with the reason for which it would get none.
-    planned_users: BTreeMap<&'a WorkloadName, Option<Unplaceable>>,
+    /// The services of the planned project that need a secondary, each with the node that it would get.
+    planned_users: BTreeMap<&'a WorkloadName, Result<NodeId, Unplaceable>>,
 }
 
 struct Placed<'a> {
     spec: &'a ServiceSpec,
     /// One entry for each replica. `None` if the service isn't meant to run.
     nodes: Option<Vec<NodeId>>,
+}
+
+impl Placed<'_> {
+    fn workload(&self, project: &ProjectName) -> Workload {
+        Workload { project: project.clone(), name: self.spec.name.clone() }
+    }
 }
 
 impl<'a> Layout<'a> {
@@ -132,6 +147,7 @@ impl<'a> Layout<'a> {
         own.filter(|alloc| alloc.is_live() && !alloc.is_task)
             .for_each(|alloc| give_back(&mut self.nodes, alloc));
         self.room.give_back(&mut self.nodes, |workload| workload.project == target.name);
+        affinity::track_result(cluster, &mut self.nodes, target);
 
         let forecasts = forecast(cluster, away, target, steps);
         let mut placed = vec![];
@@ -147,6 +163,7 @@ impl<'a> Layout<'a> {
             for node in nodes.iter().flatten() {
                 if let Some(view) = self.nodes.iter_mut().find(|view| view.id == *node) {
                     view.free = view.free.minus(spec.container.reservation());
+                    view.residents.add(&target.name, &spec.name, Presence::Replica, &spec.place);
                 }
             }
             placed.push(Placed { spec, nodes });
@@ -169,12 +186,20 @@ impl<'a> Layout<'a> {
         let mut losses = vec![];
         for (project, placed, nodes) in self.owners() {
             if nodes.is_empty() {
-                losses.push(loss(project, placed, None, Obstacle::NotRunning));
+                losses.push(Loss {
+                    workload: placed.workload(project),
+                    node: None,
+                    obstacle: Obstacle::NotRunning,
+                });
             }
         }
         for failed in self.cluster.nodes.keys().filter(|node| !self.down.contains(node)) {
-            let left = voters.iter().filter(|voter| *voter != failed && !self.down.contains(voter)).count();
-            self.fail(*failed, left > voters.len() / 2, &mut losses);
+            let stopped = self.fail(&[*failed].into(), voters).into_iter();
+            losses.extend(stopped.map(|(workload, obstacle)| Loss {
+                workload,
+                node: Some(*failed),
+                obstacle,
+            }));
         }
         losses
     }
@@ -187,18 +212,30 @@ impl<'a> Layout<'a> {
             .filter_map(|(project, placed)| Some((project, placed, placed.nodes.as_deref()?)))
     }
 
-    fn fail(&self, failed: NodeId, has_quorum: bool, losses: &mut Vec<Loss>) {
+    /// Lists the services that don't serve again after some nodes have failed together.
+    fn fail(&self, failed: &BTreeSet<NodeId>, voters: &BTreeSet<NodeId>) -> Vec<(Workload, Obstacle)> {
+        let left = voters.iter().filter(|voter| !failed.contains(voter) && !self.down.contains(voter));
+        let has_quorum = left.count() > voters.len() / 2;
         let mut views = self.nodes.clone();
-        views.retain(|view| view.id != failed);
-        // A mirror takes over after the other replicas were replaced.
+        views.retain(|view| !failed.contains(&view.id));
+
+        // A mirror takes over after the other replicas were replaced. Those that run beside a service come after it.
         let mut owners: Vec<_> = self.owners().collect();
-        owners.sort_by_key(|(project, placed, _)| self.has_mirrored_volume(project, placed.spec));
+        owners.sort_by_key(|(project, placed, _)| {
+            (self.companion_depth(project, placed.spec), self.has_mirrored_volume(project, placed.spec))
+        });
+        let mut losses = vec![];
         for (project, placed, nodes) in owners {
             let spec = placed.spec;
-            let elsewhere: Vec<NodeId> = nodes.iter().copied().filter(|node| *node != failed).collect();
+            let elsewhere: Vec<NodeId> =
+                nodes.iter().copied().filter(|node| !failed.contains(node)).collect();
             let missing = nodes.len() - elsewhere.len();
-            let is_stopped = missing > 0 && elsewhere.is_empty();
-            let mut obstacles = if is_stopped { self.ties(project, spec, failed) } else { vec![] };
+            let home = nodes.first().filter(|_| elsewhere.is_empty());
+            let is_stopped = home.is_some();
+            let mut obstacles = home.map(|home| self.ties(project, spec, *home, failed)).unwrap_or_default();
+            if is_stopped && obstacles.is_empty() && self.loses_secondary(project, spec, failed) {
+                obstacles.push(Obstacle::MirrorInZone);
+            }
 
             if obstacles.is_empty() && missing > 0 && has_quorum {
                 let replaced = self.replace(project, placed, &elsewhere, &mut views);
@@ -215,27 +252,42 @@ impl<'a> Layout<'a> {
             if needs_leader && !has_quorum {
                 obstacles.push(Obstacle::NoQuorum);
             }
-            losses
-                .extend(obstacles.into_iter().map(|obstacle| loss(project, placed, Some(failed), obstacle)));
+            losses.extend(obstacles.into_iter().map(|obstacle| (placed.workload(project), obstacle)));
         }
+        losses
+    }
+
+    /// Returns the length of the longest chain of `beside` that begins at a service.
+    fn companion_depth(&self, project: &ProjectName, spec: &ServiceSpec) -> usize {
+        let all = self.projects.get(project).map_or(&[][..], Vec::as_slice);
+        let mut level: BTreeSet<&WorkloadName> = companions(&spec.place).collect();
+        let mut depth = 0;
+        while !level.is_empty() && depth < all.len() {
+            let services = all.iter().filter(|placed| level.contains(&placed.spec.name));
+            level = services.flat_map(|placed| companions(&placed.spec.place)).collect();
+            depth += 1;
+        }
+        depth
     }
 
     /// Reserves room for the replacements. Fails if there is none for the first.
     fn replace(
         &self,
-        project: &ProjectName,
+        project: &'a ProjectName,
         Placed { spec, nodes }: &Placed<'a>,
         elsewhere: &[NodeId],
         views: &mut [NodeView<'a>],
     ) -> Result<(), Unplaceable> {
-        if let Some(refusal) = self.planned_users.get(&spec.name).filter(|_| self.planned == Some(project)) {
-            return refusal.clone().map_or(Ok(()), Err);
+        if let Some(secondary) = self.planned_secondary(project, spec) {
+            return secondary
+                .clone()
+                .map(|node| affinity::add(views, node, (project, spec), Presence::Replica));
         }
         let sidecars = || self.with_sidecars(project, spec).skip(1);
         let needs: Vec<_> =
             sidecars().map(|it| (&it.name, Request::new(&it.container, &it.place, None))).collect();
         let site = if elsewhere.is_empty() { self.secondary_site(project, spec) } else { None };
-        let mut request = Request::new(&spec.container, &spec.place, site);
+        let mut request = Request::for_service(project, spec, site);
         request.resources = needs.iter().map(|(_, it)| it.resources).fold(request.resources, Resources::plus);
         let mounts = self.with_sidecars(project, spec).flat_map(|it| it.container.persistent_volumes());
         let disk =
@@ -246,6 +298,7 @@ impl<'a> Layout<'a> {
             .with_policy(self.cluster.settings.placement)
             .with_room(views, site.map(|site| (site.node, self.room_on(site.node, project, spec))))
             .with_sidecars(views, &needs)
+            .with_followers(views, &affinity::followers(self.specs(project), &spec.name))
             .without(views, |node| host_port_clash(self.cluster, node, &spec.container));
 
         // The other nodes have their own replicas of such a service.
@@ -256,6 +309,10 @@ impl<'a> Layout<'a> {
         let missing = nodes.iter().flatten().count() - elsewhere.len();
         (1..missing).for_each(|_| _ = candidates.place(views));
         Ok(())
+    }
+
+    fn specs(&self, project: &ProjectName) -> impl Iterator<Item = &'a ServiceSpec> {
+        self.projects.get(project).into_iter().flatten().map(|placed| placed.spec)
     }
 
     fn with_sidecars(
@@ -270,8 +327,14 @@ impl<'a> Layout<'a> {
     }
 
     /// Lists the things that keep a service on a node that is down.
-    fn ties(&self, project: &ProjectName, owner: &'a ServiceSpec, node: NodeId) -> Vec<Obstacle> {
-        let services = || self.projects.get(project).into_iter().flatten().map(|placed| placed.spec);
+    fn ties(
+        &self,
+        project: &ProjectName,
+        owner: &'a ServiceSpec,
+        node: NodeId,
+        failed: &BTreeSet<NodeId>,
+    ) -> Vec<Obstacle> {
+        let services = || self.specs(project);
         let mut ties = vec![];
         let mut disposable = false;
         for spec in self.with_sidecars(project, owner) {
@@ -287,7 +350,7 @@ impl<'a> Layout<'a> {
                 } else if is_disposable(services(), &mount.name) {
                     disposable = true;
                     ties.extend(self.set_up_task(project, &mount.name));
-                } else if self.has_standby(project, spec, &mount.name, node) {
+                } else if self.has_standby(project, spec, &mount.name, failed) {
                     ties.push(Obstacle::Standby(mount.name.clone()));
                 } else {
                     ties.push(Obstacle::Volume { name: mount.name.clone(), path: mount.path.clone() });
@@ -341,7 +404,7 @@ impl<'a> Layout<'a> {
 
     /// Finds a volume that isn't disposable, and that another service needs on the same node as this one's.
     fn kept_neighbour(&self, project: &ProjectName, spec: &ServiceSpec) -> Option<Obstacle> {
-        let services = || self.projects.get(project).into_iter().flatten().map(|placed| placed.spec);
+        let services = || self.specs(project);
         let shares = |other: &&ServiceSpec| {
             other
                 .container
@@ -358,24 +421,26 @@ impl<'a> Layout<'a> {
         project: &ProjectName,
         user: &ServiceSpec,
         name: &VolumeName,
-        node: NodeId,
+        failed: &BTreeSet<NodeId>,
     ) -> bool {
         if self.planned == Some(project) {
-            let mut all = self.projects.get(project).into_iter().flatten().map(|placed| placed.spec);
+            let mut all = self.specs(project);
             return !user.standbys.is_empty()
                 || all.any(|it| {
                     !it.standbys.is_empty() && it.container.persistent_volumes().any(|it| it.name == *name)
                 });
         }
         let standby = self.cluster.standby(&VolumeId::new(project, name));
-        standby.is_some_and(|it| it.synced.is_some() && it.node != node && !self.down.contains(&it.node))
+        standby.is_some_and(|it| {
+            it.synced.is_some() && !failed.contains(&it.node) && !self.down.contains(&it.node)
+        })
     }
 
     fn missing_image(
         &self,
         project: &ProjectName,
         spec: &'a ServiceSpec,
-        failed: NodeId,
+        failed: &BTreeSet<NodeId>,
     ) -> Option<Obstacle> {
         if self.planned == Some(project) {
             return None;
@@ -387,12 +452,8 @@ impl<'a> Layout<'a> {
                     .cluster
                     .holders_of(image)
                     .iter()
-                    .all(|node| *node == failed || self.down.contains(node))
+                    .all(|node| failed.contains(node) || self.down.contains(node))
         };
         images.find(is_lost).cloned().map(Obstacle::Image)
     }
-}
-
-fn loss(project: &ProjectName, placed: &Placed<'_>, node: Option<NodeId>, obstacle: Obstacle) -> Loss {
-    Loss { workload: Workload { project: project.clone(), name: placed.spec.name.clone() }, node, obstacle }
 }

@@ -8,13 +8,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mill_fsm::{Alloc, Change, Cluster, Step};
-use mill_model::spec::{Place, UpdateOrder};
+use mill_model::spec::{UpdateOrder, companions};
 use mill_model::{ContainerSpec, NodeId, ProjectSpec, ServiceSpec, Workload, WorkloadName};
 use mill_scheduler::{CandidateNodes, Request, Unplaceable, VolumeSite};
 
-use super::placement::{DownNodes, give_back, replicas, views_without};
+use super::node_views::{give_back, views_without};
+use super::placement::{DownNodes, replicas};
 use super::volume_sites::VolumeSites;
-use super::{handover, replicas_of};
+use super::{affinity, handover, replicas_of};
 
 /// Forecast for the new replicas of one service or task.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
@@ -35,6 +36,7 @@ pub fn forecast<'a>(
     let steps: BTreeMap<&WorkloadName, &Step> = steps.into_iter().map(|step| (&step.name, step)).collect();
     let mut volumes = VolumeSites::for_plan(cluster, target);
     let mut nodes = views_without(cluster, down, volumes.mirror_room());
+    affinity::track_deploy(cluster, &mut nodes, target);
     let mut forecasts = BTreeMap::new();
     for name in in_order(target) {
         let Some(step) = steps.get(&name).copied() else { continue };
@@ -43,6 +45,7 @@ pub fn forecast<'a>(
         let Some(asked) = asked(&volumes, down, target, step, there.len()) else { continue };
         let sites = CandidateNodes::new(&nodes, asked.request, there)
             .with_policy(cluster.settings.placement)
+            .with_followers(&nodes, &affinity::followers(target.services.iter(), &name))
             .with_room(&nodes, volumes.mirror_room().on_primary(&workload));
         let mut sites = sites.with_sidecars(&nodes, &sidecar_requests(&volumes, target, &name));
         if volumes.can_join_data(&target.name, asked.container) {
@@ -118,17 +121,20 @@ fn put_beside_owners(
     }
 }
 
-/// Names of a project's tasks and services, each after those that it depends on, else in the order of the config.
+/// Names of a project's tasks and services, each after those that it depends on or runs beside, else in the order of the config.
 pub fn in_order(target: &ProjectSpec) -> Vec<WorkloadName> {
-    let tasks = target.tasks.iter().map(|task| (&task.name, &task.depends_on));
-    let mut left: Vec<_> =
-        tasks.chain(target.services.iter().map(|service| (&service.name, &service.depends_on))).collect();
-    let mut open: BTreeSet<&WorkloadName> = left.iter().map(|(name, _)| *name).collect();
+    let tasks = target.tasks.iter().map(|task| (&task.name, &task.depends_on, &task.place));
+    let mut left: Vec<_> = tasks
+        .chain(target.services.iter().map(|service| (&service.name, &service.depends_on, &service.place)))
+        .collect();
+    let mut open: BTreeSet<&WorkloadName> = left.iter().map(|(name, ..)| *name).collect();
     let mut ordered = vec![];
     while !left.is_empty() {
-        let next = left.iter().position(|(_, depends_on)| depends_on.iter().all(|name| !open.contains(name)));
+        let next = left.iter().position(|(_, depends_on, place)| {
+            depends_on.iter().chain(companions(place)).all(|name| !open.contains(name))
+        });
         // A cycle, which no config that was let in has: any order will do.
-        let (name, _) = left.remove(next.unwrap_or_default());
+        let (name, ..) = left.remove(next.unwrap_or_default());
         open.remove(name);
         ordered.push(name.clone());
     }
@@ -158,11 +164,9 @@ fn asked<'a>(
     there: usize,
 ) -> Option<ForecastInput<'a>> {
     let there = u32::try_from(there).unwrap_or(u32::MAX);
-    let request = |container: &'a ContainerSpec, place: &'a [Place]| {
-        Request::new(container, place, volumes.later_site(&target.name, container))
-    };
     if let Some(task) = target.tasks.iter().find(|task| task.name == step.name) {
-        let request = request(&task.container, &task.place);
+        let site = volumes.later_site(&target.name, &task.container);
+        let request = Request::new(&task.container, &task.place, site).within(&target.name, None);
         let due = step.change == Change::Run && there == 0;
         return due.then_some(ForecastInput {
             replicas: 1,
@@ -186,7 +190,8 @@ fn asked<'a>(
     let parallel = service.update.parallel;
     let order = if service.stops_first() { UpdateOrder::StopFirst } else { UpdateOrder::StartFirst };
     let container = &service.container;
-    let mut request = request(container, &service.place);
+    let mut request =
+        Request::for_service(&target.name, service, volumes.later_site(&target.name, container));
     if request.volume.is_none() && service.replicas == 1 && !service.per_node {
         let workload = Workload { project: target.name.clone(), name: service.name.clone() };
         let slots = volumes.cluster().slots(&workload, container);
@@ -209,6 +214,7 @@ fn olds<'a>(cluster: &'a Cluster, workload: &Workload, step: &Step) -> Vec<&'a A
 #[cfg(test)]
 mod tests {
     use mill_fsm::DeployKind;
+    use mill_model::spec::Place;
 
     use super::*;
     use crate::leader::tests::{World, project, service};

@@ -113,7 +113,8 @@ pub(super) fn reserve(
     user: &ServiceSpec,
 ) -> Result<(), Unplaceable> {
     let only = std::slice::from_mut(node);
-    let mut candidates = CandidateNodes::new(only, Request::new(&user.container, &user.place, None), []);
+    let request = Request::new(&user.container, &user.place, None).within(&spec.name, Some(&user.name));
+    let mut candidates = CandidateNodes::new(only, request, []);
     (0..replicas(spec, user)).try_for_each(|_| candidates.place(only).map(drop))
 }
 

@@ -8,10 +8,11 @@ use std::time::Duration;
 use mill_fsm::mirror::Mirror;
 use mill_fsm::{Cluster, Project};
 use mill_model::text::space;
-use mill_model::{NodeId, ProjectName, Timestamp, VolumeId};
+use mill_model::{NodeId, ProjectName, ServiceSpec, Timestamp, VolumeId};
 use mill_scheduler::NodeMismatch;
 
 use self::plan::Planner;
+use super::copy_sites::Purpose;
 use super::fetches::want;
 use super::placement::coming_spec;
 use super::standbys::can_take_over;
@@ -67,7 +68,8 @@ fn choose_unless(
     let spec = coming_spec(cluster, project);
     let first = volumes.keys().next().and_then(|name| cluster.volumes.get(&VolumeId::new(project, name)));
     let has_other_sectors = |node| first.is_some_and(|volume| !cluster.have_equal_sectors(volume.node, node));
-    choose_node_with(cluster, down, (project, volumes), &|node| {
+    let purpose = Purpose::Mirror { requires_zones: requires_zones(cluster, (project, volumes)) };
+    choose_node_with(cluster, down, (project, volumes), purpose, &|node| {
         let veto = veto(node.id)
             .or_else(|| (!cluster.can_mirror(node.id)).then(|| LACKS_DRBD.to_owned()))
             .or_else(|| has_other_sectors(node.id).then(|| "its disk has another sector size".to_owned()))
@@ -79,6 +81,14 @@ fn choose_unless(
             mirror_room::reserve(node, spec, user).map_err(|it| describe_refusal(&user.name, &it))?;
         }
         Ok(())
+    })
+}
+
+/// Returns true if a user of some volumes has `availability: multi-zone`.
+pub fn requires_zones(cluster: &Cluster, (project, volumes): (&ProjectName, &VolumeGroup)) -> bool {
+    coming_spec(cluster, project).is_some_and(|spec| {
+        let users = mirror_room::users_of(cluster, &spec, |name| volumes.contains_key(name));
+        users.into_iter().any(ServiceSpec::requires_zones)
     })
 }
 
@@ -104,7 +114,8 @@ pub(super) fn advance(
         }
     }
     for (project, primary) in sites.into_iter().filter(|(_, node)| !idle.contains(node)) {
-        if cluster.nodes.contains_key(&primary) {
+        // A move chooses the next secondary itself. Another one would get a copy in vain.
+        if cluster.nodes.contains_key(&primary) && !decision.begins_transfer_of(project) {
             Planner { facts, idle, project, primary, decision }.plan(random);
         }
     }

@@ -5,7 +5,9 @@
 //! again to it. Its caller proposes the
 //! commands and asks again once they are applied; a command that is rejected meanwhile is decided anew.
 
+mod affinity;
 pub mod availability;
+mod copy_sites;
 mod deletions;
 mod dependencies;
 mod deploys;
@@ -19,6 +21,7 @@ mod lost_replicas;
 mod mirror_room;
 pub mod mirrors;
 pub mod monitoring;
+mod node_views;
 mod order;
 mod per_node;
 mod placement;
@@ -49,9 +52,8 @@ use std::time::Duration;
 use mill_fsm::mirror::MirrorCommand;
 use mill_fsm::{Cluster, Command, DataCommand, Entry, Runnable, StepState, Target};
 use mill_model::outage::Outages;
-use mill_model::{NodeId, Phase, ServiceSpec, Timestamp, Timings, Workload};
+use mill_model::{NodeId, Phase, ProjectName, ServiceSpec, Timestamp, Timings, Workload};
 use mill_scheduler::Unplaceable;
-pub use mill_scheduler::excluded;
 
 pub use dependencies::awaited;
 pub use fetches::ahead;
@@ -59,6 +61,7 @@ pub use forecast::{Forecast, forecast, in_order};
 pub use losses::probed_allocs;
 pub use lost_replicas::{LostReplicas, is_given_up_when_lost};
 pub use mirror_room::MirrorRoom;
+pub use node_views::meets_constraints;
 use per_node::nodes_of;
 pub use placement::{DownNodes, coming_spec};
 use placement::{PlacementRequest, Placer};
@@ -80,6 +83,12 @@ pub struct Decision {
 }
 
 impl Decision {
+    fn begins_transfer_of(&self, project: &ProjectName) -> bool {
+        self.commands.iter().any(
+            |command| matches!(command, Command::Data(DataCommand::BeginTransfer(it)) if it.project == *project),
+        )
+    }
+
     fn wake_at(&mut self, at: Timestamp) {
         self.wake = Some(self.wake.map_or(at, |earlier| earlier.min(at)));
     }

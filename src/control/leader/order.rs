@@ -37,6 +37,10 @@ impl<'a> DeployContext<'a, '_, '_> {
             }
         }
 
+        if self.awaits_companion(step) {
+            return Readiness::NotYet;
+        }
+
         // A sidecar begins together with its owner.
         let deploy = self.deploy;
         let owner = deploy.target.service(&step.name).and_then(|spec| spec.container.network_owner());
@@ -53,6 +57,18 @@ impl<'a> DeployContext<'a, '_, '_> {
             Readiness::Ready => of_owner,
             own => own,
         }
+    }
+
+    /// Returns true if a service that the step's replicas must run beside may still change its nodes.
+    fn awaits_companion(&self, step: &Step) -> bool {
+        let target = &self.deploy.target;
+        target.companions_of(&step.name).filter_map(|name| self.deploy.steps.get(name)).any(|companion| {
+            matches!(companion.state, StepState::Waiting | StepState::Rolling)
+                && companion.to.is_some()
+                && step.to.is_some()
+                // Its sidecar may wait for this step.
+                && !target.needs(&companion.name, &step.name)
+        })
     }
 
     fn wait_for(&mut self, waits: Vec<Wait<'_>>) -> Readiness {

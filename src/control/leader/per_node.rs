@@ -12,7 +12,8 @@ use mill_model::{AllocId, DeployId, NodeId, ServiceSpec, Workload};
 use mill_scheduler::{Action, CandidateNodes, Health, Request, Rollout, RolloutStatus};
 
 use super::handover::must_stop_first;
-use super::placement::{DownNodes, PlacementRequest, Placer, views};
+use super::node_views::views;
+use super::placement::{DownNodes, PlacementRequest, Placer};
 use super::readiness::replica;
 use super::rollouts::RolloutCause;
 use super::shutdowns::is_left_to_finish;

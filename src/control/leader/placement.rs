@@ -10,9 +10,7 @@ use std::sync::Arc;
 
 use mill_fsm::command::NewAlloc;
 use mill_fsm::{Alloc, Cluster, Node, Runnable, Version};
-use mill_model::node::device_kind;
 use mill_model::ports::Port;
-use mill_model::spec::DeviceRequest;
 use mill_model::{
     AllocId, ContainerSpec, DeployId, ImageRef, NodeId, Phase, ProjectName, ProjectSpec, Workload,
 };
@@ -21,9 +19,10 @@ use mill_scheduler::{
 };
 
 use super::handover::{self, Handover};
+use super::node_views::{give_back, views};
 use super::sidecars::Sidecars;
 use super::volume_sites::VolumeSites;
-use super::{MirrorRoom, disks};
+use super::{affinity, disks};
 
 /// Nodes that were given up: they get nothing, and what ran there may be started elsewhere.
 pub type DownNodes = BTreeSet<NodeId>;
@@ -96,7 +95,11 @@ impl<'a> PlacementRequest<'a> {
             .or_else(|| volumes.missing_directory(&self.workload.project, self.runnable))
             .or(volume)
             .or_else(|| sidecars.site(volumes));
-        let request = Request::new(container, self.runnable.place(), volume);
+        let Workload { project, name } = self.workload;
+        let request = match self.runnable {
+            Runnable::Service(spec) => Request::for_service(project, spec, volume),
+            Runnable::Task(spec) => Request::new(container, &spec.place, volume).within(project, None),
+        };
         let room = volumes.mirror_room().on_primary(self.workload).map(|(node, room)| {
             let taken = placed.iter().filter(|it| **it == node);
             (node, taken.fold(room, |room, _| room.minus(request.resources)))
@@ -106,8 +109,8 @@ impl<'a> PlacementRequest<'a> {
             .last(nodes, &avoided)
             .with_policy(cluster.settings.placement)
             .with_sidecars(nodes, &sidecars.needs(volumes))
+            .with_followers(nodes, &affinity::followers_in(cluster, self.workload))
             .without(nodes, |node| missing_owner(cluster, node, *self));
-        let Workload { project, name } = self.workload;
         let mut candidates = match volumes.missing_disks(project, container).count() {
             0 => candidates,
             count => candidates
@@ -280,8 +283,9 @@ impl<'a> Placer<'a> {
         let nodes = self.nodes.get_or_insert_with(|| views(self.cluster, self.down));
         let only = std::slice::from_mut(nodes.iter_mut().find(|view| view.id == handover.node)?);
         let site = self.volumes.site(wanted.workload, container).or(handover.volume);
-        let node = wanted.candidates_with(only, &self.volumes, &[], site).place(only).ok()?;
-        self.placed.entry((wanted.workload.clone(), wanted.version)).or_default().push(node);
+        let placed = self.placed.entry((wanted.workload.clone(), wanted.version)).or_default();
+        let node = wanted.candidates_with(only, &self.volumes, placed, site).place(only).ok()?;
+        placed.push(node);
         self.volumes.note(project, container, node);
         Some(node)
     }
@@ -357,14 +361,6 @@ impl<'a> Placer<'a> {
     }
 }
 
-/// Frees the resources that a leaving replica has reserved.
-pub(super) fn give_back(nodes: &mut [NodeView<'_>], alloc: &Alloc) {
-    let one = |device: &String| DeviceRequest { kind: device_kind(device).to_owned(), count: 1 };
-    if let Some(view) = nodes.iter_mut().find(|view| view.id == alloc.node) {
-        view.give_back(alloc.resources, &alloc.devices.iter().map(one).collect::<Vec<_>>());
-    }
-}
-
 /// Returns the reason for which one replica can't be placed now. `None` if it can.
 pub(super) fn refusal(
     cluster: &Cluster,
@@ -433,9 +429,10 @@ pub(super) fn drains_volumes(cluster: &Cluster, node: NodeId) -> bool {
 }
 
 /// Returns true if the alloc is replaced by one on another node, because its node is being drained or the other one suits it
-/// better. One with a persistent volume goes when that is moved.
+/// better. One with a persistent volume goes when that is moved, and so does one that runs beside it.
 pub(super) fn leaves_node(cluster: &Cluster, alloc: &Alloc) -> bool {
-    drains(cluster, alloc.node) && !has_data(cluster, alloc) || moves(cluster, alloc)
+    let is_held = || has_data(cluster, alloc) || affinity::is_beside_data(cluster, alloc);
+    drains(cluster, alloc.node) && !is_held() || moves(cluster, alloc) || affinity::is_parted(cluster, alloc)
 }
 
 /// Returns true if the alloc or one of its sidecars has a volume on its node.
@@ -446,48 +443,4 @@ pub(super) fn has_data(cluster: &Cluster, alloc: &Alloc) -> bool {
 
 fn moves(cluster: &Cluster, alloc: &Alloc) -> bool {
     cluster.rebalance.as_ref().is_some_and(|rebalance| rebalance.moves(&alloc.id))
-}
-
-/// All nodes, in the order of their ids.
-pub(super) fn views<'a>(cluster: &'a Cluster, down: &DownNodes) -> Vec<NodeView<'a>> {
-    views_without(cluster, down, &MirrorRoom::new(cluster, None))
-}
-
-/// As [`views`]. `room` doesn't count as free.
-pub(super) fn views_without<'a>(
-    cluster: &'a Cluster,
-    down: &DownNodes,
-    room: &MirrorRoom,
-) -> Vec<NodeView<'a>> {
-    let nodes = cluster.nodes.values().map(|node| NodeView {
-        id: node.facts.id,
-        name: &node.facts.name,
-        labels: &node.labels,
-        unready: match down.contains(&node.facts.id) {
-            true => Some(NodeUnavailable::Down),
-            false => unready(node),
-        },
-        capacity: node.facts.capacity,
-        free: node.free().minus(room.on(node.facts.id)),
-        previews: cluster.previews_on(node.facts.id),
-        mounts: &node.facts.offer.mounts,
-        free_devices: free_devices(cluster, node),
-    });
-    nodes.collect()
-}
-
-fn free_devices<'a>(cluster: &'a Cluster, node: &'a Node) -> BTreeMap<&'a str, u32> {
-    let mut free: BTreeMap<&str, u32> =
-        node.facts.offer.devices.iter().map(|device| (device_kind(device), 0)).collect();
-    cluster.free_devices(node).for_each(|device| *free.entry(device_kind(device)).or_default() += 1);
-    free
-}
-
-fn unready(node: &Node) -> Option<NodeUnavailable> {
-    match node.takes_work() {
-        true => None,
-        false if !node.is_member => Some(NodeUnavailable::Joining),
-        false if node.drains => Some(NodeUnavailable::Draining),
-        false => Some(NodeUnavailable::Primary),
-    }
 }

@@ -9,10 +9,11 @@ use mill_fsm::{Alloc, Cluster, Command, MovingReplica, RebalanceEnd, Target};
 use mill_model::{AllocId, NodeId, Phase, Workload};
 use mill_scheduler::{Balancer, MovableService, NodeView};
 
-use super::placement::{DownNodes, PlacementRequest, keeps_failing, leaves_node, views};
+use super::node_views::views;
+use super::placement::{DownNodes, PlacementRequest, keeps_failing, leaves_node};
 use super::sidecars::Sidecars;
 use super::volume_sites::VolumeSites;
-use super::{Decision, LeaderInput, desired_target};
+use super::{Decision, LeaderInput, affinity, desired_target};
 
 /// Chooses the next replica to move, unless one is on its way.
 pub(super) fn advance(facts: &LeaderInput<'_>, idle: &DownNodes, decision: &mut Decision) {
@@ -80,8 +81,9 @@ pub fn moves<'a>(cluster: &'a Cluster, down: &DownNodes) -> Balancer<'a, 'a> {
         let service = cluster.projects.get(&workload.project)?.services.get(&workload.name)?;
         let is_exclusive = service.spec.container.is_exclusive();
         let target = service.target();
-        let is_alone =
-            service.spec.container.network_owner().is_none() && Sidecars::of(cluster, workload).is_empty();
+        let is_alone = service.spec.container.network_owner().is_none()
+            && Sidecars::of(cluster, workload).is_empty()
+            && affinity::followers_in(cluster, workload).is_empty();
         let may_move = !service.spec.stops_first() && !is_exclusive && !service.spec.per_node && is_alone;
         let is_quiet = !active.contains_key(&workload.project) && cluster.is_settled(workload, target);
         (may_move && is_quiet).then(|| movable(cluster, down, &nodes, workload, target))?
@@ -112,5 +114,12 @@ fn movable<'a>(
     allocs.sort_by_key(|alloc| std::cmp::Reverse((alloc.placed_at, alloc.id.clone())));
     let replicas = allocs.into_iter().map(|alloc| (alloc.id.clone(), alloc.node)).collect();
     let candidates = wanted.candidates(nodes, &VolumeSites::new(cluster), &[]).last(nodes, &failing);
-    Some(MovableService { candidates, replicas })
+    // Labels from before an upgrade move no replica, unless a user asks for that.
+    let is_automatic = cluster.rebalance.as_ref().is_some_and(|it| it.is_active() && !it.is_requested);
+    let service = cluster.projects.get(&workload.project)?.services.get(&workload.name)?;
+    Some(MovableService {
+        candidates,
+        replicas,
+        follows_zones: !is_automatic || service.spec.requires_zones(),
+    })
 }

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use mill_fsm::{Alloc, Command, Deploy, DeployKind, StepState, StopReason};
+use mill_model::spec::companions;
 use mill_model::{AllocId, DeployId, ProjectName, Workload, WorkloadName};
 
 use super::per_node::NodeRollouts;
@@ -55,7 +56,9 @@ pub(super) fn reconcile_services(facts: &LeaderInput<'_>, placing: &mut Placer<'
                 rollouts.into_iter().for_each(|rollouts| rollouts.carry_out(cause(), placing, decision));
                 continue;
             }
-            let stays = || !owners.contains(name) && (!leaving || !cluster.allocs_of(&workload).any(leaves));
+            let may_leave = leaving || companions(&service.spec.place).next().is_some();
+            let stays =
+                || !owners.contains(name) && (!may_leave || !cluster.allocs_of(&workload).any(leaves));
             if cluster.is_settled(&workload, target) && stays() || in_work(deploy, name) {
                 continue;
             }

@@ -6,6 +6,7 @@ use mill_model::spec::{Update, UpdateOrder, defaults};
 use mill_model::{AllocId, DeployId, Phase, Timestamp, Workload};
 use mill_scheduler::{Action, Health, Replica, Rollout, RolloutStatus};
 
+use super::affinity::is_parted;
 use super::handover::must_stop_first;
 use super::lost_replicas::is_given_up_when_lost;
 use super::placement::{
@@ -279,11 +280,10 @@ impl<'a> RolloutInput<'a> {
             return;
         };
         let moves = |action: &Action| match action {
-            Action::Stop { id } => self
-                .cluster
-                .allocs
-                .get(id)
-                .is_some_and(|alloc| alloc.version == wanted.version && drains(self.cluster, alloc.node)),
+            Action::Stop { id } => self.cluster.allocs.get(id).is_some_and(|alloc| {
+                alloc.version == wanted.version
+                    && (drains(self.cluster, alloc.node) || is_parted(self.cluster, alloc))
+            }),
             Action::Start { .. } => false,
         };
         let mut room = placing.room_for(wanted, actions.iter().filter(|action| moves(action)).count());

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use mill_fsm::{Alloc, Cluster, Runnable, StepReason, Version};
 use mill_model::{ContainerSpec, NodeId, Phase, ServiceSpec, Workload, WorkloadName};
-use mill_scheduler::{Health, Replica, Request, VolumeSite, excluded};
+use mill_scheduler::{Health, Replica, Request, VolumeSite};
 
 use super::handover::{self, must_stop_first};
 use super::placement::PlacementRequest;
@@ -145,10 +145,8 @@ impl<'a> Sidecar<'a> {
     }
 
     fn may_run_on(&self, cluster: &'a Cluster, node: NodeId) -> bool {
-        let is_allowed = cluster
-            .nodes
-            .get(&node)
-            .is_none_or(|it| excluded((&it.facts.name, &it.labels), &self.spec.place).is_none());
+        let is_allowed =
+            cluster.nodes.get(&node).is_none_or(|it| super::meets_constraints(it, &self.spec.place));
         is_allowed
             && self
                 .site(&VolumeSites::new(cluster))

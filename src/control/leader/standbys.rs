@@ -11,10 +11,11 @@ use mill_fsm::standby::{Standby, StandbyStep};
 use mill_fsm::{Cluster, DataCommand};
 use mill_model::{NodeId, NodeName, ProjectName, VolumeId};
 
+use super::copy_sites::Purpose;
 use super::disks::is_away;
 use super::fetches::want;
 use super::placement::drains_volumes;
-use super::transfers::{VolumeGroup, choose_node, group_of, ids_of, pass_over};
+use super::transfers::{VolumeGroup, choose_node, choose_node_for, group_of, ids_of, pass_over};
 use super::{Decision, DownNodes, LeaderInput};
 
 /// Time for which a stale copy waits for its node to return. Another node needs a full copy, which a reboot isn't worth.
@@ -97,7 +98,7 @@ impl StandbyRequest<'_> {
             others.find_map(|(id, it)| it.standby.as_ref().filter(|_| !self.volumes.contains_key(&id.name)));
         match beside.map(|standby| standby.node) {
             Some(node) if can_take_over(cluster, down, group, node).is_ok() => Ok(node),
-            _ => choose_node(cluster, down, group, |node| pass_over(node == self.home)),
+            _ => choose_node_for(cluster, down, group, Purpose::Standby, |node| pass_over(node == self.home)),
         }
     }
 

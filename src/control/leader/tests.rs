@@ -1,5 +1,6 @@
 //! Tests the leader's decisions in a small simulated cluster.
 
+mod affinity;
 mod backup_history;
 mod backups;
 mod directories;

@@ -15,14 +15,17 @@ use mill_model::names::VolumeName;
 use mill_model::spec::{Place, VolumeUser};
 use mill_model::text::cut;
 use mill_model::{
-    Bytes, ContainerSpec, NodeId, ProjectName, Timestamp, Timings, TransferId, VolumeId, WorkloadName,
+    Bytes, ContainerSpec, NodeId, ProjectName, Timestamp, Timings, TransferId, VolumeId, Workload,
+    WorkloadName,
 };
 use mill_scheduler::{CandidateNodes, NodeView, Request, Unplaceable};
 
+use super::copy_sites::Purpose;
 use super::fetches::want;
 use super::mirrors::{replacement_time, switch_target};
-use super::placement::{DownNodes, coming_spec, drains_volumes, views_without};
-use super::{Decision, LeaderInput, MirrorRoom, disks, mirror_room};
+use super::node_views::views_without;
+use super::placement::{DownNodes, coming_spec, drains_volumes};
+use super::{Decision, LeaderInput, MirrorRoom, affinity, disks, mirror_room};
 use crate::prefetch::PrefetchState;
 
 /// Volumes of a project that need one node, with their sizes.
@@ -53,15 +56,25 @@ pub fn ids_of((project, volumes): (&ProjectName, &VolumeGroup)) -> impl Iterator
     volumes.keys().map(move |name| VolumeId::new(project, name))
 }
 
-/// Returns a node that can run the users of these volumes, or each node's reason: that of their second copies, else the one with the
-/// most free memory. `veto` gives further reasons.
+/// Returns a node that can run the users of these volumes, or each node's reason: that of their second copies, else a near one with
+/// the most free memory. `veto` gives further reasons.
 pub fn choose_node(
     cluster: &Cluster,
     down: &DownNodes,
-    (project, volumes): (&ProjectName, &VolumeGroup),
+    group: (&ProjectName, &VolumeGroup),
     veto: impl Fn(NodeId) -> Option<String>,
 ) -> Result<NodeId, String> {
-    choose_node_with(cluster, down, (project, volumes), &|node| {
+    choose_node_for(cluster, down, group, Purpose::Move, veto)
+}
+
+pub(super) fn choose_node_for(
+    cluster: &Cluster,
+    down: &DownNodes,
+    (project, volumes): (&ProjectName, &VolumeGroup),
+    purpose: Purpose,
+    veto: impl Fn(NodeId) -> Option<String>,
+) -> Result<NodeId, String> {
+    choose_node_with(cluster, down, (project, volumes), purpose, &|node| {
         let veto =
             veto(node.id).or_else(|| Some(disks::veto(cluster, (project, volumes), node.id)?.to_string()));
         veto.map_or_else(|| reserve_users(cluster, node, project, volumes), Err)
@@ -73,10 +86,12 @@ pub(super) fn choose_node_with(
     cluster: &Cluster,
     down: &DownNodes,
     (project, volumes): (&ProjectName, &VolumeGroup),
+    purpose: Purpose,
     reserve: &dyn Fn(&mut NodeView<'_>) -> Result<(), String>,
 ) -> Result<NodeId, String> {
     let room = MirrorRoom::new(cluster, None);
     let mut nodes = views_without(cluster, down, &room);
+    nodes.iter_mut().for_each(|node| node.residents.ignore_copies());
     let users = mirror_room::workloads_of(cluster, project, |name| volumes.contains_key(name));
     room.give_back(&mut nodes, |workload| users.contains(workload));
     for other in cluster
@@ -89,14 +104,26 @@ pub(super) fn choose_node_with(
         }
     }
     let node_of_copy = |id: VolumeId| {
-        cluster.standby(&id).map(|standby| standby.node).or_else(|| cluster.mirror_of(&id)?.pair.secondary)
+        let of_mirror = || cluster.mirror_of(&id).and_then(|it| it.plan.secondary.or(it.pair.secondary));
+        cluster.standby(&id).map(|standby| standby.node).or_else(of_mirror)
     };
     let has_copies = ids_of((project, volumes)).find_map(node_of_copy);
+    let home = ids_of((project, volumes)).find_map(|id| cluster.volumes.get(&id)).map(|volume| volume.node);
+    let followers = followers_of(cluster, project, volumes);
+
     let (mut fitting, mut reasons) = (vec![], vec![]);
     for node in &mut nodes {
         match reserve(node) {
             Ok(()) => {
-                fitting.push((Some(node.id) != has_copies, std::cmp::Reverse(node.free.memory), node.id));
+                let lacks_copies = Some(node.id) != has_copies;
+                let site = home.map(|home| purpose.rank(cluster, home, node.id));
+                let rank = (purpose == Purpose::Move && lacks_copies, site, lacks_copies);
+                fitting.push((
+                    rank,
+                    !has_room(node, &followers),
+                    std::cmp::Reverse(node.free.memory),
+                    node.id,
+                ));
             }
             Err(reason) if reason.is_empty() => {}
             Err(reason) => reasons.push(format!("{}: {reason}", node.name)),
@@ -104,6 +131,21 @@ pub(super) fn choose_node_with(
     }
     let none = || if reasons.is_empty() { "there is no other node".to_owned() } else { reasons.join("; ") };
     fitting.into_iter().min().map(|(.., node)| node).ok_or_else(none)
+}
+
+/// Returns a request for each replica that runs beside a user of some volumes.
+fn followers_of<'a>(cluster: &'a Cluster, project: &ProjectName, volumes: &VolumeGroup) -> Vec<Request<'a>> {
+    let services = cluster.projects.get(project).into_iter().flat_map(|it| it.services.values());
+    services
+        .filter(|it| it.spec.container.persistent_volumes().any(|mount| volumes.contains_key(&mount.name)))
+        .map(|it| Workload { project: project.clone(), name: it.spec.name.clone() })
+        .flat_map(|user| affinity::followers_in(cluster, &user))
+        .collect()
+}
+
+fn has_room(node: &NodeView<'_>, requests: &[Request<'_>]) -> bool {
+    let only = &mut [node.clone()];
+    requests.iter().all(|request| CandidateNodes::new(only, *request, []).place(only).is_ok())
 }
 
 /// The veto against a node that isn't worth a word.
@@ -141,7 +183,8 @@ fn reserve_users(
         .map(|(name, container, place)| VolumeUser { name, container, place, replicas: 1 });
     for user in spec.volume_users().filter(|user| has_named(user.container)).chain(others) {
         let place = place_after_restore(cluster, project, user);
-        let mut candidates = CandidateNodes::new(only, Request::new(user.container, &place, None), []);
+        let request = affinity::as_member(Request::new(user.container, &place, None), &spec, user.name);
+        let mut candidates = CandidateNodes::new(only, request, []);
         for _ in 0..user.replicas.max(1) {
             candidates.place(only).map_err(|refused| describe_refusal(user.name, &refused))?;
         }

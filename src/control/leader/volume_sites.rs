@@ -15,7 +15,7 @@ use mill_model::{
 };
 use mill_scheduler::{CandidateNodes, NodeView, Request, VolumeSite, excluded};
 
-use super::MirrorRoom;
+use super::{MirrorRoom, affinity};
 
 /// The nodes of volumes: those of the state, and those that a decision or a forecast has added to it.
 pub(super) struct VolumeSites<'a> {
@@ -145,9 +145,9 @@ impl<'a> VolumeSites<'a> {
             let site = self
                 .later_site(&spec.name, user.container)
                 .or_else(|| anonymous_site(self.cluster, &spec.name, user));
-            (user.name, Request::new(user.container, user.place, site))
+            (user.name, affinity::as_member(Request::new(user.container, user.place, site), spec, user.name))
         });
-        candidates.beside(nodes, &others.collect::<Vec<_>>(), all)
+        candidates.with_sharers(nodes, &others.collect::<Vec<_>>(), all)
     }
 
     /// Returns the nodes to choose last for a container's new volumes: those without the project's other data. A project with
@@ -188,7 +188,7 @@ impl<'a> VolumeSites<'a> {
             users.iter().map(|(_, other, _)| other.reservation()).fold(Resources::default(), Resources::plus);
         let suits_all = |node: &NodeView<'_>| {
             node.free.holds(&needed)
-                && users.iter().all(|(.., place)| excluded((node.name, node.labels), place).is_none())
+                && users.iter().all(|(.., place)| excluded(node.attributes(), place).is_none())
         };
         nodes.iter().filter(|node| !suits_all(node)).map(|node| node.id).collect()
     }

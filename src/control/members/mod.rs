@@ -12,6 +12,8 @@
 //! - A learner votes once it is a member, has caught up and is up.
 //! - A standby replaces a voter that is down for long, is being drained, or is no longer a primary.
 //! - No change reduces the number of voters that may fail.
+//! - A free seat goes to the zone with the fewest. Once zones are in use, a voter also gives up its seat for that, and the voters
+//!   don't become five if that gives a zone the majority.
 //! - The voters don't change while most of them are down. The entry would be committed only when they are back.
 //! - The seat of a removed voter waits for a primary that is about to catch up, such as a wiped machine that comes
 //!   back under another id. Without any, the fourth or the second voter gives up its seat too.
@@ -168,20 +170,46 @@ impl MembershipInput<'_> {
 
     /// Returns the desired voters: as many as survive the most failures, and among equal numbers the current one.
     fn wanted(&self) -> BTreeSet<u64> {
-        let mut ranked: Vec<(Rank, u64)> = self
-            .cluster
-            .nodes
-            .values()
-            .filter_map(|node| Some((self.rank(node)?, node.facts.id.0)))
-            .collect();
-        ranked.sort_unstable();
+        let ranked = self.ranked();
         let worth = |size: &usize| {
             let lost = ranked.iter().take(*size).filter(|(rank, _)| *rank == Rank::Lost).count();
             (spare(*size - lost, *size), *size == self.members.voters.len(), *size)
         };
         let sizes = (1..=VOTERS_MAX).step_by(2).filter(|size| *size <= ranked.len());
-        let size = sizes.max_by_key(worth).unwrap_or_default();
-        ranked.into_iter().take(size).map(|(_, id)| id).collect()
+        let present = self.members.voters.len();
+        let has_dominant_zone =
+            |size: usize| has_dominant_zone(ranked.iter().take(size).map(|(_, node)| *node));
+        let is_allowed = |size: &usize| {
+            *size <= present
+                || !self.balances_zones()
+                || has_dominant_zone(present)
+                || !has_dominant_zone(*size)
+        };
+        let size = sizes.filter(is_allowed).max_by_key(worth).unwrap_or_default();
+        ranked.into_iter().take(size).map(|(_, node)| node.facts.id.0).collect()
+    }
+
+    /// Lists the nodes that could vote, in the order in which they get a seat.
+    fn ranked(&self) -> Vec<(Rank, &Node)> {
+        let balances_zones = self.balances_zones();
+        let mut left: Vec<_> =
+            self.cluster.nodes.values().filter_map(|node| Some((self.rank(node)?, node))).collect();
+        let mut ranked: Vec<(Rank, &Node)> = vec![];
+        loop {
+            let order = |(rank, node): &(Rank, &Node)| {
+                let class = if balances_zones { Rank::Standby.max(*rank) } else { *rank };
+                let seats = |zone| ranked.iter().filter(|(_, other)| other.zone() == Some(zone)).count();
+                (class, *rank != Rank::Leader, node.zone().map_or(usize::MAX, seats), *rank, node.facts.id)
+            };
+            let Some((at, _)) = left.iter().enumerate().min_by_key(|(_, it)| order(it)) else {
+                return ranked;
+            };
+            ranked.push(left.swap_remove(at));
+        }
+    }
+
+    fn balances_zones(&self) -> bool {
+        self.cluster.balances_voters || self.cluster.requires_zones()
     }
 
     /// `None`: it can't vote, or not yet.
@@ -253,6 +281,13 @@ impl MembershipInput<'_> {
         };
         self.cluster.nodes.values().any(awaited)
     }
+}
+
+/// Returns true if the loss of one zone would leave these voters without a majority.
+fn has_dominant_zone<'a>(voters: impl Iterator<Item = &'a Node>) -> bool {
+    let zones: Vec<_> = voters.map(Node::zone).collect();
+    let outside = |zone| zones.iter().filter(|other| other.is_some() && *other != zone).count();
+    zones.iter().any(|zone| spare(outside(zone), zones.len()) < 0)
 }
 
 /// Returns true if the state allows the node to vote.

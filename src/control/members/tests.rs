@@ -7,6 +7,8 @@ use proptest::prelude::*;
 
 use super::*;
 
+mod zones;
+
 /// Machines that come, go, and lag, and a leader that changes the log's members as it is advised.
 struct World {
     cluster: Cluster,

@@ -70,6 +70,7 @@ pub(super) fn copy_of(
     }
     for task in &mut spec.tasks {
         task.schedule = None;
+        task.place.retain(|rule| !rule.concerns_neighbours());
         sealer
             .container(&mut task.container)
             .map_err(|reach| Unsealable { workload: task.name.clone(), reach })?;
@@ -105,6 +106,7 @@ impl Sealer<'_> {
         service.disposable.clear();
         service.availability = None;
         service.auto_update = None;
+        service.place.retain(|rule| !rule.concerns_neighbours());
         service.update.canary = 0;
         service.update.promote_after = None;
         if !service.allow.is_empty() {

@@ -203,8 +203,9 @@ mod tests {
                 ..cluster.images[&new.id].clone()
             };
             let keepers = keepers.iter().copied().map(NodeId).collect();
-            let mut turns: Vec<usize> =
-                (1..=4).filter_map(|node| image.turn_to_copy(&new.id, NodeId(node), &keepers)).collect();
+            let mut turns: Vec<usize> = (1..=4)
+                .filter_map(|node| cluster.turn_to_copy((&new.id, &image), NodeId(node), &keepers))
+                .collect();
             turns.sort_unstable();
             turns
         };

@@ -116,9 +116,11 @@ impl Cluster {
             }
             Command::AdmitNode(new) => self.admit_node(new, touched),
             Command::RegisterNode(facts) => self.register_node(facts),
-            Command::LabelNode { node, set, unset } => self.label_node(node, set, &unset),
+            Command::LabelNode { node, set, unset } => self.label_node(node, &set, &unset),
             Command::DrainNode { node, drains } => self.drain_node(node, drains, false),
             Command::DrainStateless(node) => self.drain_node(node, true, true),
+            Command::DrainNodes(nodes) => self.drain_nodes(&nodes),
+            Command::ReportRoundTrips(node, times) => self.report_round_trips(node, times),
             Command::RemoveNode(node) => self.remove_node(node, touched),
             Command::RaiseLevel(level) => self.raise_level(level),
             Command::BeginDeploy(deploy) => self.begin_deploy(deploy, BTreeSet::new()),

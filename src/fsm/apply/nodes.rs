@@ -2,6 +2,7 @@
 
 use mill_model::networks::host;
 use mill_model::node::NodeFacts;
+use mill_model::node::ZONE;
 use mill_model::{Ended, Failure, LabelName, Labels, Networks, NodeId, Phase, Resources, Timestamp, limits};
 
 use crate::alloc::Alloc;
@@ -9,9 +10,11 @@ use crate::cluster::Cluster;
 use crate::command::{ApplyResult, CommandOutput};
 use crate::event::EventKind;
 use crate::invariants::ChangedState;
+use crate::level::ZONES;
 use crate::level::{ROTATED_KEYS, SERVICE_ADDRESSES};
 use crate::node::{Admission, Node};
 use crate::rejected::Rejected;
+use crate::zone::RoundTrips;
 
 /// A new cluster, as its first node makes it.
 pub(super) struct InitialCluster {
@@ -94,6 +97,7 @@ impl Cluster {
             last_address: None,
             volume_room: None,
         };
+        self.note_zone(&node.labels);
         self.next_node = id.next();
         self.nodes.insert(id, node);
         self.assign_subnets();
@@ -132,14 +136,15 @@ impl Cluster {
         Ok(CommandOutput::Plain)
     }
 
-    pub(super) fn label_node(&mut self, id: NodeId, set: Labels, unset: &[LabelName]) -> ApplyResult {
+    pub(super) fn label_node(&mut self, id: NodeId, set: &Labels, unset: &[LabelName]) -> ApplyResult {
         let Some(node) = self.nodes.get(&id) else { return Err(Rejected::NoSuchNode(id)) };
         let mut node = node.clone();
         node.labels.retain(|name, _| !unset.contains(name));
-        node.labels.extend(set);
+        node.labels.extend(set.clone());
         if node.labels.len() > limits::LABELS_PER_NODE_MAX {
             return Err(Rejected::TooManyLabels);
         }
+        self.note_zone(set);
         self.nodes.insert(id, node);
         Ok(CommandOutput::Plain)
     }
@@ -160,6 +165,30 @@ impl Cluster {
             self.rebalance_after_return();
         }
         Ok(CommandOutput::Plain)
+    }
+
+    pub(super) fn drain_nodes(&mut self, ids: &[NodeId]) -> ApplyResult {
+        if let Some(id) = ids.iter().find(|id| !self.nodes.contains_key(*id)) {
+            return Err(Rejected::NoSuchNode(*id));
+        }
+        for id in ids {
+            self.drain_node(*id, true, false)?;
+        }
+        Ok(CommandOutput::Plain)
+    }
+
+    pub(super) fn report_round_trips(&mut self, id: NodeId, mut times: RoundTrips) -> ApplyResult {
+        if !self.nodes.contains_key(&id) {
+            return Err(Rejected::NoSuchNode(id));
+        }
+        times.retain(|other, _| self.nodes.contains_key(other));
+        self.round_trips.insert(id, std::sync::Arc::new(times));
+        Ok(CommandOutput::Plain)
+    }
+
+    /// Balances the voters from now on if a node gets a zone.
+    fn note_zone(&mut self, labels: &Labels) {
+        self.balances_voters |= self.level >= ZONES && labels.contains_key(ZONE);
     }
 
     /// Removes a node and ends its allocs: their state is no longer reported.
@@ -184,6 +213,7 @@ impl Cluster {
         self.expose_keys(had_ca_key);
         self.expose_certificates();
         self.nodes.remove(&id);
+        self.round_trips.remove(&id);
         self.end_transfers_of(id, &format!("{name} was removed from the cluster"));
         touched.nodes.insert(id);
         self.end_absence(id, &name);

@@ -25,6 +25,7 @@ impl Cluster {
             self.rebalance_after_return();
             return Ok(CommandOutput::Plain);
         }
+        self.balances_voters |= self.level >= crate::level::ZONES && !self.zones().is_empty();
         match self.rebalance.as_mut().filter(|known| known.is_active()) {
             Some(known) => known.is_requested = true,
             None => self.rebalance = Some(self.new_rebalance(true)),

@@ -9,9 +9,10 @@ use mill_model::{ContainerSpec, ProjectSpec, ServiceSpec, TaskSpec};
 use super::{
     ACCESS_RULES, APPLICATIONS, AUTO_UPDATES, AVAILABILITY, BACKUP_HISTORY, BACKUP_SETS, BUILDERS,
     CONTAINER_NETWORK, DISK_LIMITS, DOCKER_LIFECYCLE, DOCKER_OPTIONS, FORWARD_AUTH, GRANTS, HEALTH_ANSWERS,
-    HOST_OPTIONS, LEASES, MONITORED_UPDATES, MOUNT_ACCESS, NEW_PRIVILEGES, PREVIEW_PRIORITY, PROJECT_UPDATES,
-    PROXIES, REHEARSALS, REMOTE_VOLUMES, REPLICA_DATA, ROUTES, RUN_ACTIONS, SERVICE_ADDRESSES,
-    SHARED_VOLUMES, SHM_SIZES, STANDBYS, TASK_INPUT, TRANSFERS, TRIALS, VOLUMES, highest,
+    HOST_OPTIONS, LEASES, MONITORED_UPDATES, MOUNT_ACCESS, NEW_PRIVILEGES, PLACEMENT_RULES, PREVIEW_PRIORITY,
+    PROJECT_UPDATES, PROXIES, REHEARSALS, REMOTE_VOLUMES, REPLICA_DATA, ROUTES, RUN_ACTIONS,
+    SERVICE_ADDRESSES, SHARED_VOLUMES, SHM_SIZES, STANDBYS, TASK_INPUT, TRANSFERS, TRIALS, VOLUMES, ZONES,
+    highest,
 };
 use crate::wire::options::further;
 
@@ -44,6 +45,8 @@ pub(super) fn project_level(project: &ProjectSpec) -> u32 {
         (DOCKER_LIFECYCLE, any_service(|spec| !spec.awaits_start.is_empty())),
         (DOCKER_LIFECYCLE, project.tasks.iter().any(|spec| !spec.awaits_start.is_empty())),
         (AVAILABILITY, any_service(|spec| spec.availability.is_some() || !spec.disposable.is_empty())),
+        (ZONES, any_service(ServiceSpec::requires_zones)),
+        (PLACEMENT_RULES, project.workloads().any(|(.., place)| has_new_placement_rule(place))),
         (LEASES, any_container(|spec| spec.options.lease)),
         (AUTO_UPDATES, any_service(|spec| spec.auto_update.is_some())),
         (REHEARSALS, any_service(|spec| spec.auto_update.as_ref().is_some_and(|it| it.rehearse))),
@@ -71,6 +74,7 @@ pub(super) fn project_level(project: &ProjectSpec) -> u32 {
 
 pub(super) fn task_level(task: &TaskSpec) -> u32 {
     highest([
+        (PLACEMENT_RULES, has_new_placement_rule(&task.place)),
         (RUN_ACTIONS, task.one_off.is_some()),
         (BUILDERS, task.container.options.builder),
         (PREVIEW_PRIORITY, task.container.options.preview),
@@ -162,6 +166,10 @@ fn is_new_task(task: &TaskSpec) -> bool {
 fn is_new_container(container: &ContainerSpec, place: &[Place]) -> bool {
     let is_on_node = |place: &Place| matches!(place, Place::Node { .. });
     container.ceilings.is_some() || further(&container.options).is_some() || place.iter().any(is_on_node)
+}
+
+fn has_new_placement_rule(place: &[Place]) -> bool {
+    place.iter().any(|rule| !matches!(rule, Place::Label { .. } | Place::Spread { .. } | Place::Node { .. }))
 }
 
 const fn has_shm_size(container: &ContainerSpec) -> bool {

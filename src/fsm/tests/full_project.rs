@@ -98,11 +98,7 @@ const UPDATE: Update = Update {
 
 /// A project with all that one can have: a field that is added is missed here by the compiler.
 pub(super) fn everything() -> Arc<ProjectSpec> {
-    let place = vec![
-        Place::Label { label: "disk".into(), is: "ssd".into() },
-        Place::Spread { label: "zone".into() },
-        Place::Node { name: "two".parse().unwrap() },
-    ];
+    let place = all_rules();
     let service = |(number, probe): (usize, Probe)| ServiceSpec {
         name: format!("full-{number}").parse().unwrap(),
         container: container(),
@@ -144,7 +140,7 @@ pub(super) fn everything() -> Arc<ProjectSpec> {
         aliases: vec!["app_db".to_owned()],
         backups: vec![backup()],
         standbys: vec![standby()],
-        availability: Some(if number == 0 { Availability::Normal } else { Availability::High }),
+        availability: Some([Availability::Normal, Availability::High, Availability::MultiZone][number % 3]),
         disposable: vec!["/cache".to_owned()],
         auto_update: Some(auto_update()),
     };
@@ -293,4 +289,18 @@ fn standby() -> mill_model::spec::StandbyPolicy {
         every: Duration::from_secs(300),
         node: Some("node-2".parse().unwrap()),
     }
+}
+
+fn all_rules() -> Vec<Place> {
+    vec![
+        Place::Label { label: "disk".into(), is: "ssd".into() },
+        Place::Spread { label: "zone".into() },
+        Place::Node { name: "two".parse().unwrap() },
+        Place::NotLabel { label: "rack".into(), is: "old".into() },
+        Place::NotNode { name: "three".parse().unwrap() },
+        Place::Primary { is: false },
+        Place::MaxPerNode { replicas: 2 },
+        Place::Beside { service: "cache".parse().unwrap() },
+        Place::ApartFrom { service: "twin".parse().unwrap() },
+    ]
 }

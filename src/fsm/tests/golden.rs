@@ -157,6 +157,10 @@ fn drains_a_node(author: &mut Author) {
     let login = Command::SetRegistry { host: host.clone(), user: "ci".to_owned(), sealed: vec![7; 40], by };
     let drain = |drains| Command::DrainNode { node: NodeId(1), drains };
     let stateless = Command::DrainStateless(NodeId(2));
+    author.writes(4, Command::DrainNodes(vec![NodeId(1), NodeId(2)]));
+    author.writes(4, Command::ReportRoundTrips(NodeId(1), [(NodeId(2), 30)].into()));
+    let set = [("zone".parse().unwrap(), "a".parse().unwrap())].into();
+    author.writes(4, Command::LabelNode { node: NodeId(1), set, unset: vec![] });
     for command in [drain(true), drain(false), stateless, login, Command::DeleteRegistry { host }] {
         author.writes(4, command);
     }

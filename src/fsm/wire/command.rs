@@ -103,6 +103,12 @@ impl Wire for Command {
             Command::DrainStateless(node) => {
                 Kind::DrainNode(pb::DrainNode { node: node.0, drains: true, keeps_volumes: true })
             }
+            Command::DrainNodes(nodes) => {
+                Kind::DrainNodes(pb::DrainNodes { nodes: nodes.iter().map(|node| node.0).collect() })
+            }
+            Command::ReportRoundTrips(id, times) => Kind::ReportRoundTrips(pb::ReportRoundTrips {
+                times: Some(node::round_trips_to_message(*id, times)),
+            }),
             Command::RemoveNode(node) => Kind::RemoveNode(pb::RemoveNode { node: node.0 }),
             Command::RaiseLevel(level) => Kind::RaiseLevel(pb::RaiseLevel { level: *level }),
             Command::RegisterNode(facts) => Kind::RegisterNode(pb::RegisterNode { node: Some(facts.wire()) }),
@@ -278,6 +284,11 @@ fn command(kind: Kind, level: u32) -> Result<Command, Malformed> {
         Kind::AdmitNode(message) => Command::AdmitNode(node::admission(message)?),
         Kind::LabelNode(message) => node::label_node(&message)?,
         Kind::DrainNode(message) => drain(message),
+        Kind::DrainNodes(message) => Command::DrainNodes(message.nodes.into_iter().map(NodeId).collect()),
+        Kind::ReportRoundTrips(message) => {
+            let (id, times) = node::read_round_trips(message.times.ok_or("round trips")?);
+            Command::ReportRoundTrips(id, times)
+        }
         Kind::RemoveNode(message) => Command::RemoveNode(NodeId(message.node)),
         Kind::RaiseLevel(message) => Command::RaiseLevel(message.level),
         Kind::BeginDeploy(message) => Command::BeginDeploy(project_change::deploy(message)?),

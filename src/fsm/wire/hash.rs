@@ -25,6 +25,7 @@ pub fn service_hash(spec: &ServiceSpec) -> SpecHash {
         backups: vec![],
         standbys: vec![],
         is_highly_available: None,
+        is_multi_zone: false,
         disposable: vec![],
         auto_update: None,
         ..spec.wire()

@@ -15,6 +15,7 @@ use super::read::{Malformed, each, required, text, texts, time};
 use super::spec;
 use crate::command::Command;
 use crate::node::{Admission, Node};
+use crate::zone::RoundTrips;
 
 impl Wire for NodeFacts {
     type Message = pb::NodeFacts;
@@ -131,6 +132,17 @@ pub(super) fn node(message: pb::Node) -> Result<Node, Malformed> {
         last_address: message.last_address.map(|address| text(&address, "alloc address")).transpose()?,
         volume_room: message.volume_room_bytes.map(Bytes),
     })
+}
+
+pub(super) fn round_trips_to_message(node: NodeId, times: &RoundTrips) -> pb::RoundTrips {
+    pb::RoundTrips { node: node.0, millis: times.iter().map(|(other, millis)| (other.0, *millis)).collect() }
+}
+
+pub(super) fn read_round_trips(message: pb::RoundTrips) -> (NodeId, RoundTrips) {
+    (
+        NodeId(message.node),
+        message.millis.into_iter().map(|(other, millis)| (NodeId(other), millis)).collect(),
+    )
 }
 
 fn key(bytes: &[u8]) -> Result<[u8; 32], Malformed> {

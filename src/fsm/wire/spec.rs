@@ -53,7 +53,8 @@ impl Wire for ServiceSpec {
             allow: self.allow.iter().map(ToString::to_string).collect(),
             aliases: self.aliases.clone(),
             backups: self.backups.iter().map(Wire::wire).collect(),
-            is_highly_available: self.availability.map(|it| it == Availability::High),
+            is_highly_available: self.availability.map(|it| it != Availability::Normal),
+            is_multi_zone: self.requires_zones(),
             disposable: self.disposable.clone(),
             auto_update: self.auto_update.as_ref().map(Wire::wire),
             standbys: self.standbys.iter().map(Wire::wire).collect(),
@@ -80,9 +81,7 @@ pub(super) fn service(message: pb::ServiceSpec) -> Result<ServiceSpec, Malformed
         allow: texts(&message.allow, "allow")?,
         aliases: message.aliases,
         backups: each(message.backups, super::volume::read_policy)?,
-        availability: message
-            .is_highly_available
-            .map(|high| if high { Availability::High } else { Availability::Normal }),
+        availability: availability(message.is_highly_available, message.is_multi_zone),
         disposable: message.disposable,
         auto_update: message.auto_update.map(super::image_update::read_policy).transpose()?,
         standbys: each(message.standbys, super::standby::policy)?,
@@ -93,6 +92,15 @@ pub(super) fn service(message: pb::ServiceSpec) -> Result<ServiceSpec, Malformed
         restarts_with: texts(&message.restarts_with, "restarts_with")?,
         place: each(message.place, place)?,
     })
+}
+
+const fn availability(is_highly_available: Option<bool>, is_multi_zone: bool) -> Option<Availability> {
+    match (is_highly_available, is_multi_zone) {
+        (None, _) => None,
+        (Some(false), _) => Some(Availability::Normal),
+        (Some(true), false) => Some(Availability::High),
+        (Some(true), true) => Some(Availability::MultiZone),
+    }
 }
 
 impl Wire for TaskSpec {
@@ -414,6 +422,14 @@ impl Wire for Place {
             Place::Label { label, is } => Kind::Label(pb::LabelIs { label: label.clone(), is: is.clone() }),
             Place::Spread { label } => Kind::Spread(label.clone()),
             Place::Node { name } => Kind::Node(name.to_string()),
+            Place::NotLabel { label, is } => {
+                Kind::NotLabel(pb::LabelIs { label: label.clone(), is: is.clone() })
+            }
+            Place::NotNode { name } => Kind::NotNode(name.to_string()),
+            Place::Primary { is } => Kind::IsPrimary(*is),
+            Place::MaxPerNode { replicas } => Kind::MaxPerNode(*replicas),
+            Place::Beside { service } => Kind::Beside(service.to_string()),
+            Place::ApartFrom { service } => Kind::ApartFrom(service.to_string()),
         };
         pb::Place { place: Some(kind) }
     }
@@ -425,6 +441,12 @@ fn place(message: pb::Place) -> Result<Place, Malformed> {
         Kind::Label(label) => Place::Label { label: label.label, is: label.is },
         Kind::Spread(label) => Place::Spread { label },
         Kind::Node(name) => Place::Node { name: text(&name, "node name")? },
+        Kind::NotLabel(label) => Place::NotLabel { label: label.label, is: label.is },
+        Kind::NotNode(name) => Place::NotNode { name: text(&name, "node name")? },
+        Kind::IsPrimary(is) => Place::Primary { is },
+        Kind::MaxPerNode(replicas) => Place::MaxPerNode { replicas },
+        Kind::Beside(name) => Place::Beside { service: text(&name, "service name")? },
+        Kind::ApartFrom(name) => Place::ApartFrom { service: text(&name, "service name")? },
     })
 }
 

@@ -13,7 +13,7 @@ use super::alloc::{alloc, workload};
 use super::deploy::{by_name, deploy, past, service, task};
 use super::event::event;
 use super::keys;
-use super::node::{networks, node};
+use super::node::{networks, node, read_round_trips, round_trips_to_message};
 use super::read::{Malformed, each, hash, required, text, time};
 use super::{certificate, cloud, image, notify, rebalance, secret, spawn, spec, transfer, volume};
 use crate::alloc::Alloc;
@@ -74,6 +74,12 @@ pub(crate) fn to_snapshot(cluster: &Cluster) -> pb::Snapshot {
         retained_secrets: cluster.retained_secrets.iter().map(secret::retained_to_message).collect(),
         rehearsals: cluster.rehearsals.iter().map(super::rehearsal::to_message).collect(),
         verified_starts: cluster.verified_starts.iter().map(super::rehearsal::start_to_message).collect(),
+        round_trips: cluster
+            .round_trips
+            .iter()
+            .map(|(node, times)| round_trips_to_message(*node, times))
+            .collect(),
+        balances_voters: cluster.balances_voters,
         registry_copies: cluster.registry_copies.iter().map(image::copies_to_message).collect(),
         domains: cluster.domains.iter().map(super::domain::to_message).collect(),
         timeline: super::timeline::to_message(&cluster.timeline),
@@ -154,6 +160,8 @@ pub(crate) fn from_snapshot(message: pb::Snapshot) -> Result<Cluster, Malformed>
         rehearsals: each(message.rehearsals, super::rehearsal::read)?.into(),
         verified_starts: each(message.verified_starts, super::rehearsal::read_start)?.into(),
         recovery: super::recovery::read(message.recovery.unwrap_or_default())?,
+        round_trips: message.round_trips.into_iter().map(read_round_trips).collect(),
+        balances_voters: message.balances_voters,
         registry_copies: each(message.registry_copies, image::read_copies)?.into_iter().collect(),
         domains: each(message.domains, super::domain::read)?.into(),
         timeline: super::timeline::read(message.timeline.unwrap_or_default())?,

@@ -45,6 +45,7 @@ pub(super) struct Probe {
     pub(super) target: NodeId,
     /// The target's incarnation when we began. What it raised since is its own answer.
     incarnation: u64,
+    sent_at: Duration,
     /// Time at which to ask other nodes for help. `None` once they were asked, or if they won't be.
     pub(super) help_at: Option<Duration>,
     pub(super) until: Duration,
@@ -137,12 +138,14 @@ impl Swim {
         let Some(peer) = self.peers.get(&target) else { return };
         let incarnation = peer.row.incarnation;
         let extend = |timeout| self.congestion.extend(timeout).max(timeout * (1 + self.slowness));
-        let help_at = self.clock.now + extend(self.timings.indirect_ping_after);
-        let until = self.clock.now + extend(self.timings.gossip_probe);
+        let help_at = self.clock.now + extend(self.timings.indirect_ping_after) + peer.round_trip.allowance();
+        // The helpers have about the same way.
+        let until = self.clock.now + extend(self.timings.gossip_probe) + 2 * peer.round_trip.allowance();
         let (help_at, until) = if errand.is_some() { (None, help_at) } else { (Some(help_at), until) };
         let probe = Probe {
             target,
             incarnation,
+            sent_at: self.clock.now,
             help_at,
             until,
             helpers: vec![],
@@ -183,6 +186,11 @@ impl Swim {
             self.congestion.record_overdue(self.clock.now);
         }
         let Some(probe) = self.probes.remove(&nonce) else { return };
+        if let Some(peer) = self.peers.get_mut(&from).filter(|_| from == probe.target)
+            && let Some(time) = peer.round_trip.record(self.clock.now.saturating_sub(probe.sent_at))
+        {
+            self.output.news.push(PeerEvent::RoundTrip { node: from, time });
+        }
         if let Some((asker, nonce)) = probe.errand {
             // with the target's own word, which may deny what the asker believes
             let row = self.peers.get(&probe.target).map(|peer| peer.row.brief());

@@ -124,3 +124,29 @@ fn timeouts_grow_under_load_and_recover_afterwards() {
         net.until("a dead node is down", secs(3), Net::agrees);
     }
 }
+
+#[test]
+fn distance_is_measured_and_is_no_congestion() {
+    for seed in 0..10 {
+        let mut net = Net::new(5, seed);
+        net.distance = ms(200);
+        let start = net.now;
+        net.run(secs(90));
+        assert_eq!(net.since(start, Liveness::Down), [], "seed {seed}");
+
+        let settled = net.now;
+        net.run(secs(60));
+        assert_eq!(net.since(settled, Liveness::Suspect), [], "seed {seed}");
+        assert!(net.nodes.values().all(|node| node.gossip.congestion_factor() == 1), "seed {seed}");
+        let measured = |to: u64| {
+            net.heard.iter().rev().find_map(|heard| match heard.news {
+                PeerEvent::RoundTrip { node, time } if (heard.by.0, node.0) == (1, to) => Some(time),
+                _ => None,
+            })
+        };
+        assert!(
+            (ms(400)..ms(410)).contains(&measured(2).unwrap()) && measured(3).unwrap() < ms(4),
+            "seed {seed}"
+        );
+    }
+}

@@ -11,6 +11,7 @@ mod health;
 mod lifecycle;
 mod network;
 mod options;
+mod place;
 mod volumes;
 
 use std::collections::BTreeSet;
@@ -29,13 +30,14 @@ pub use self::options::{
     ContainerOptions, DeviceRequest, HOST_GATEWAY, Hook, MountAccess, NodeMount, PRIVATE_PATHS, Propagation,
     ULIMITS, Ulimit, paths_overlap,
 };
+pub use self::place::{Place, apart_from, companions, pinned_node};
 pub use self::volumes::{
     AnonymousVolume, BackupPolicy, StandbyPolicy, VolumeKind, VolumeMount, VolumeUser, is_disposable,
 };
 use crate::availability::Availability;
 use crate::image::ImageRef;
 use crate::isolation::Callers;
-use crate::names::{NodeName, ProjectName, WorkloadName};
+use crate::names::{ProjectName, WorkloadName};
 pub use crate::route::Route;
 use crate::route::{ANY_HOST, PublishedPort};
 use crate::secret::Pin;
@@ -219,37 +221,6 @@ pub enum UpdateOrder {
     StopFirst,
 }
 
-/// A constraint or preference on nodes.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum Place {
-    /// Only nodes whose label has this value.
-    Label {
-        /// Name of the label.
-        label: String,
-        /// Required value of the label.
-        is: String,
-    },
-    /// Spread over the values of a label.
-    Spread {
-        /// Name of the label.
-        label: String,
-    },
-    /// Only the node of this name.
-    Node {
-        /// Name of the node.
-        name: NodeName,
-    },
-}
-
-/// Returns the only node that these rules allow, if they name one.
-pub fn pinned_node(place: &[Place]) -> Option<&NodeName> {
-    place.iter().find_map(|place| match place {
-        Place::Node { name } => Some(name),
-        Place::Label { .. } | Place::Spread { .. } => None,
-    })
-}
-
 impl ProjectSpec {
     pub fn service(&self, name: &WorkloadName) -> Option<&ServiceSpec> {
         self.services.iter().find(|service| service.name == *name)
@@ -280,6 +251,26 @@ impl ProjectSpec {
         service.or_else(task).map_or(&[], Vec::as_slice)
     }
 
+    /// The services that a workload runs beside.
+    pub fn companions_of(&self, name: &WorkloadName) -> impl Iterator<Item = &WorkloadName> {
+        let place = self.workloads().find(|(own, ..)| *own == name).map(|(.., place)| place);
+        companions(place.unwrap_or_default())
+    }
+
+    /// Removes the references to workloads that it lacks, which a service keeps when another one is removed.
+    #[must_use]
+    pub fn without_dangling_names(&self) -> Self {
+        let mut spec = self.clone();
+        let exists = |name: &WorkloadName| self.workloads().any(|(own, ..)| own == name);
+        let services = spec.services.iter_mut().map(|it| (&mut it.depends_on, &mut it.place));
+        let tasks = spec.tasks.iter_mut().map(|it| (&mut it.depends_on, &mut it.place));
+        for (depends_on, place) in services.chain(tasks) {
+            depends_on.retain(exists);
+            place.retain(|rule| rule.other_service().is_none_or(exists));
+        }
+        spec
+    }
+
     /// Returns true if a workload waits only until this dependency has started.
     pub fn awaits_start(&self, name: &WorkloadName, dependency: &WorkloadName) -> bool {
         let task = || self.tasks.iter().find(|task| task.name == *name).map(|task| &task.awaits_start);
@@ -303,7 +294,7 @@ impl ProjectSpec {
     }
 
     /// Returns true if a workload can't start without `other`: it is that, or has it among its direct or indirect dependencies. A
-    /// sidecar depends on its owner, and an owner starts together with its sidecars.
+    /// sidecar depends on its owner, an owner starts together with its sidecars, and a workload needs the services that it runs beside.
     pub fn needs(&self, name: &WorkloadName, other: &WorkloadName) -> bool {
         let (mut open, mut seen) = (vec![name], BTreeSet::from([name]));
         while let Some(name) = open.pop() {
@@ -312,7 +303,8 @@ impl ProjectSpec {
                     owner if own == name => Some(owner),
                     owner => (owner == name).then_some(own),
                 });
-            open.extend(self.depends_on(name).iter().chain(partners).filter(|next| seen.insert(next)));
+            let needed = self.depends_on(name).iter().chain(partners).chain(self.companions_of(name));
+            open.extend(needed.filter(|next| seen.insert(next)));
         }
         seen.contains(other)
     }
@@ -342,7 +334,11 @@ impl ServiceSpec {
     }
 
     pub fn requires_high_availability(&self) -> bool {
-        self.availability == Some(Availability::High)
+        matches!(self.availability, Some(Availability::High | Availability::MultiZone))
+    }
+
+    pub fn requires_zones(&self) -> bool {
+        self.availability == Some(Availability::MultiZone)
     }
 
     pub fn is_disposable(&self, path: &str) -> bool {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use mill_model::{Bytes, LabelValue, Millicores};
+use mill_model::{Bytes, LabelValue, Labels, Millicores, NodeName};
 use proptest::prelude::*;
 use proptest::sample::select;
 
@@ -40,6 +40,8 @@ fn views(machines: &[Machine]) -> Vec<NodeView<'_>> {
         capacity: machine.capacity,
         free: machine.capacity,
         previews: 0,
+        is_primary: true,
+        residents: Default::default(),
         free_devices: Default::default(),
         mounts: Default::default(),
     });
@@ -69,6 +71,7 @@ fn replicas_of_a_service_spread_first_and_load_second() {
         ties: None,
         devices: Default::default(),
         has_host_ports: false,
+        member: None,
         is_preview: false,
         mounts: Default::default(),
     };
@@ -99,6 +102,7 @@ fn single_replicas_of_many_services_fill_all_nodes_alike() {
         ties: None,
         devices: Default::default(),
         has_host_ports: false,
+        member: None,
         is_preview: false,
         mounts: Default::default(),
     };
@@ -124,12 +128,13 @@ fn replicas_spread_over_zones_before_they_spread_over_their_nodes() {
             ties: None,
             devices: Default::default(),
             has_host_ports: false,
+            member: None,
             is_preview: false,
             mounts: Default::default(),
         };
         place_all(&machines, request, 6)
     };
-    assert_eq!(place_of(&[]), [1, 2, 3, 4, 5, 1]);
+    assert_eq!(place_of(&[]), [1, 4, 5, 2, 3, 4], "without `spread`, each node gets one first");
     assert_eq!(place_of(&[spread("zone")]), [1, 4, 5, 2, 4, 5], "no zone is a zone");
     assert_eq!(place_of(&[spread("zone"), label("zone", "a")]), [1, 2, 3, 1, 2, 3]);
     assert_eq!(place_of(&[spread("rack")]), place_of(&[]), "no node has such a label");
@@ -150,6 +155,7 @@ fn what_is_in_a_zone_counts_though_its_node_takes_no_more() {
         ties: None,
         devices: Default::default(),
         has_host_ports: false,
+        member: None,
         is_preview: false,
         mounts: Default::default(),
     };
@@ -176,6 +182,7 @@ fn a_refusal_names_every_node_with_its_reason() {
         ties: None,
         devices: Default::default(),
         has_host_ports: false,
+        member: None,
         is_preview: false,
         mounts: Default::default(),
     };
@@ -202,6 +209,7 @@ fn a_refusal_names_every_node_with_its_reason() {
         ties: None,
         devices: Default::default(),
         has_host_ports: false,
+        member: None,
         is_preview: false,
         mounts: Default::default(),
     };
@@ -253,7 +261,7 @@ fn may_have(node: &NodeView<'_>, request: &Request<'_>) -> bool {
     let meets = request.place.iter().all(|place| match place {
         Place::Label { label, is } => value(node, label).is_some_and(|value| value.as_str() == is),
         Place::Node { name } => name == node.name,
-        Place::Spread { .. } => true,
+        _ => true,
     });
     node.unready.is_none() && meets && node.free.holds(&request.resources)
 }
@@ -267,7 +275,7 @@ fn value<'n>(node: &NodeView<'n>, label: &str) -> Option<&'n LabelValue> {
 fn path(node: &NodeView<'_>, request: &Request<'_>) -> Vec<String> {
     let values = request.place.iter().filter_map(|place| match place {
         Place::Spread { label } => Some(format!("{:?}", value(node, label))),
-        Place::Label { .. } | Place::Node { .. } => None,
+        _ => None,
     });
     values.chain([node.id.to_string()]).collect()
 }
@@ -291,7 +299,7 @@ proptest! {
         place in places(),
         replicas in 0..40_usize,
     ) {
-        let request = Request { resources: resources(100, 64), place: &place, volume: None, ties: None, devices: Default::default(), mounts: Default::default(), has_host_ports: false, is_preview: false };
+        let request = Request { resources: resources(100, 64), place: &place, volume: None, ties: None, devices: Default::default(), mounts: Default::default(), has_host_ports: false, member: None, is_preview: false };
         let mut nodes = views(&machines);
         let mut sites = CandidateNodes::new(&nodes, request, []);
         for _ in 0..replicas {
@@ -314,7 +322,7 @@ proptest! {
         place in places(),
         replicas in 0..40_usize,
     ) {
-        let request = Request { resources: resources(100, 64), place: &place, volume: None, ties: None, devices: Default::default(), mounts: Default::default(), has_host_ports: false, is_preview: false };
+        let request = Request { resources: resources(100, 64), place: &place, volume: None, ties: None, devices: Default::default(), mounts: Default::default(), has_host_ports: false, member: None, is_preview: false };
         let mut nodes = views(&machines);
         let placed = self::place(&mut nodes, request, &[], replicas);
         let counts = counted(&nodes, &request, &placed);
@@ -336,7 +344,7 @@ proptest! {
         place in places(),
         there in proptest::collection::vec(1..12_u64, 0..20),
     ) {
-        let request = Request { resources: resources(100, 64), place: &place, volume: None, ties: None, devices: Default::default(), mounts: Default::default(), has_host_ports: false, is_preview: false };
+        let request = Request { resources: resources(100, 64), place: &place, volume: None, ties: None, devices: Default::default(), mounts: Default::default(), has_host_ports: false, member: None, is_preview: false };
         let mut nodes = views(&machines);
         let there: Vec<u64> = there.into_iter().filter(|id| *id <= nodes.len() as u64).collect();
         let open: Vec<_> = nodes.iter().filter(|node| may_have(node, &request)).cloned().collect();

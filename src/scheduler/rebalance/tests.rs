@@ -6,7 +6,7 @@ use mill_model::{Bytes, Labels, Millicores, NodeName, Resources};
 use proptest::prelude::*;
 
 use super::*;
-use crate::place::Request;
+use crate::Request;
 
 fn resources(cpu: u32) -> Resources {
     Resources { cpu: Millicores(cpu), memory: Bytes(u64::from(cpu) << 20) }
@@ -46,6 +46,8 @@ impl TestCluster {
             capacity: resources(1000),
             free: resources(1000).minus(reserved(at)),
             previews: 0,
+            is_primary: true,
+            residents: Default::default(),
             free_devices: Default::default(),
             mounts: Default::default(),
         };
@@ -64,6 +66,7 @@ impl TestCluster {
                 ties: None,
                 devices: Default::default(),
                 has_host_ports: false,
+                member: None,
                 is_preview: false,
                 mounts: Default::default(),
             };
@@ -72,6 +75,7 @@ impl TestCluster {
             MovableService {
                 candidates: CandidateNodes::new(&views, request, there).with_policy(self.policy),
                 replicas: nodes.iter().enumerate().map(replica).collect(),
+                follows_zones: false,
             }
         };
         let services = self.services.iter().enumerate().map(movable).collect();

@@ -8,10 +8,10 @@ use mill_api::plan::{Warning, WarningCode};
 use mill_api::{ApiError, Code};
 use mill_fsm::mirror::mirrored_by;
 use mill_fsm::{Cluster, DeployKind};
-use mill_model::availability::FailureCause;
-use mill_model::spec::is_disposable;
-use mill_model::{ProjectSpec, VolumeId};
-use mill_views::availability::broken_by;
+use mill_model::availability::{Availability, FailureCause, ZoneCause};
+use mill_model::spec::{companions, is_disposable};
+use mill_model::{ProjectName, ProjectSpec, VolumeId};
+use mill_views::availability::{broken_by, broken_in_zones};
 use mill_views::plan::Notes;
 
 use super::apply::DeployIntent;
@@ -32,33 +32,52 @@ pub(super) fn check(
             refuse_silent_drop(cluster, target)?;
             refuse_disposable_standby(target)?;
             refuse_mirrored_standby(target)?;
+            refuse_follower_with_data(target)?;
         }
         DeployKind::Scale { .. } => {}
         _ => return Ok(Arc::clone(target)),
     }
 
     let steps = cluster.preview(target, wanted.kind.clone(), &wanted.kept);
-    let (own, others): (Vec<_>, Vec<_>) = broken_by(&server.view(cluster), target, &steps)
-        .into_iter()
-        .partition(|(project, _)| *project == target.name);
+    let view = server.view(cluster);
+    let of_nodes = broken_by(&view, target, &steps).into_iter();
+    refuse_broken(caller, target, "high", of_nodes.map(|(project, cause)| (project, describe(cause))))?;
+    let of_zones = broken_in_zones(&view, target, &steps).into_iter().flat_map(|(project, verdict)| {
+        verdict.causes.into_iter().map(move |cause| (project.clone(), describe_zone(cause)))
+    });
+    refuse_broken(caller, target, "multi-zone", of_zones)?;
+    Ok(Arc::clone(target))
+}
+
+struct Breach {
+    cause: String,
+    remedy: String,
+}
+
+fn refuse_broken(
+    caller: &Caller,
+    target: &ProjectSpec,
+    requirement: &str,
+    breaches: impl Iterator<Item = (ProjectName, Breach)>,
+) -> Result<(), ApiError> {
+    let (own, others): (Vec<_>, Vec<_>) = breaches.partition(|(project, _)| *project == target.name);
     if !own.is_empty() {
-        let causes = || own.iter().map(|(_, cause)| cause);
-        let mut remedies: Vec<&str> = causes().map(|cause| cause.remedy.as_str()).collect();
+        let causes: Vec<&str> = own.iter().map(|(_, breach)| breach.cause.as_str()).collect();
+        let mut remedies: Vec<&str> = own.iter().map(|(_, breach)| breach.remedy.as_str()).collect();
         remedies.dedup();
-        return Err(ApiError::new(
-            Code::Unplaceable,
-            format!("{} can't meet `availability: high`", target.name),
-        )
-        .because(causes().map(describe).collect::<Vec<_>>().join("; "))
-        .hint(format!("{}. `availability: normal` exempts a service", remedies.join(". "))));
+        let message = format!("{} can't meet `availability: {requirement}`", target.name);
+        return Err(ApiError::new(Code::Unplaceable, message)
+            .because(causes.join("; "))
+            .hint(format!("{}. `availability: normal` exempts a service", remedies.join(". "))));
     }
-    let Some((project, _)) = others.first() else { return Ok(Arc::clone(target)) };
+
+    let Some((project, _)) = others.first() else { return Ok(()) };
     let project = if caller.role.sees(project) { project.as_str() } else { "another project" };
     Err(ApiError::new(
         Code::Unplaceable,
         format!("{} would take the room that a failover needs", target.name),
     )
-    .because(format!("{project} requires high availability, and would then stop if a node fails"))
+    .because(format!("{project} requires high availability, and would then stop in a failure"))
     .hint("add a node, or reserve less"))
 }
 
@@ -125,7 +144,7 @@ fn refuse_silent_drop(cluster: &Cluster, target: &ProjectSpec) -> Result<(), Api
         return Ok(());
     };
     Err(ApiError::new(Code::Conflict, format!("{} would no longer require high availability", target.name))
-        .because(format!("{} has `availability: high`, and this config doesn't set it", dropped.name))
+        .because(format!("{} has `availability: {}`, and this config doesn't set it", dropped.name, dropped.availability.map_or("high", Availability::word)))
         .hint("check that your files have the key, and that your client is Mill 0.4 or later. To drop the requirement, deploy `availability: normal`"))
 }
 
@@ -171,13 +190,31 @@ fn with_present_requirements(cluster: &Cluster, target: &Arc<ProjectSpec>) -> Ar
     target
 }
 
-fn describe(cause: &FailureCause) -> String {
-    let nodes: Vec<&str> = cause.nodes.iter().map(|node| node.as_str()).collect();
-    if nodes.is_empty() {
-        cause.reason.clone()
-    } else {
-        format!("if {} fails, {}", nodes.join(" or "), cause.reason)
+fn describe(FailureCause { nodes, reason, remedy, .. }: FailureCause) -> Breach {
+    let nodes: Vec<&str> = nodes.iter().map(|node| node.as_str()).collect();
+    let cause = if nodes.is_empty() { reason } else { format!("if {} fails, {reason}", nodes.join(" or ")) };
+    Breach { cause, remedy }
+}
+
+fn describe_zone(ZoneCause { zones, reason, remedy, .. }: ZoneCause) -> Breach {
+    let zones: Vec<&str> = zones.iter().map(|zone| zone.as_str()).collect();
+    let cause =
+        if zones.is_empty() { reason } else { format!("if zone {} is lost, {reason}", zones.join(" or ")) };
+    Breach { cause, remedy }
+}
+
+/// Anonymous volumes may come from an image, so the file's own checks can't tell.
+fn refuse_follower_with_data(target: &ProjectSpec) -> Result<(), ApiError> {
+    for service in &target.services {
+        let volume = service.container.options.anonymous_volumes.first();
+        if let Some((companion, volume)) = companions(&service.place).next().zip(volume) {
+            let (name, path) = (&service.name, &volume.path);
+            return Err(ApiError::new(Code::Conflict, format!("{name} can't run beside {companion}"))
+                .because(format!("its anonymous volume at {path} stays on its node when {companion} moves"))
+                .hint(format!("mount a tmpfs at {path} if the data may be lost, or remove `beside`")));
+        }
     }
+    Ok(())
 }
 
 /// The volumes of an image are known only now, so the file's own checks can't tell.

@@ -11,7 +11,7 @@
 use std::collections::BTreeSet;
 
 use mill_api::{ApiError, Code};
-use mill_control::leader::excluded;
+use mill_control::leader::meets_constraints;
 use mill_fsm::{Cluster, Node};
 use mill_model::spec::{Place, VolumeMount};
 use mill_model::{Privileges, ProjectSpec, Projects, Role, WorkloadName};
@@ -100,7 +100,7 @@ fn current(cluster: &Cluster, target: &ProjectSpec, name: &WorkloadName, place: 
 }
 
 pub(super) fn may_run(node: &Node, place: &[Place]) -> bool {
-    node.facts.roles.is_secondary() && excluded((&node.facts.name, &node.labels), place).is_none()
+    node.facts.roles.is_secondary() && meets_constraints(node, place)
 }
 
 fn forbidden(target: &ProjectSpec, name: &WorkloadName, refused: &Privileges, why: &str) -> ApiError {

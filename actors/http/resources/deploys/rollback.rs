@@ -84,12 +84,7 @@ fn only_services(
         service.clone_from(old);
     }
 
-    // A service may depend on one that was removed.
-    let mut checked = target.clone();
-    let exists = |name: &WorkloadName| target.workloads().any(|(own, ..)| own == name);
-    checked.services.iter_mut().for_each(|spec| spec.depends_on.retain(exists));
-    checked.tasks.iter_mut().for_each(|spec| spec.depends_on.retain(exists));
-    match mill_config::validate(&checked) {
+    match mill_config::validate(&target.without_dangling_names()) {
         Ok(_) => Ok(target),
         Err(complaints) => {
             Err(ApiError::new(Code::Conflict, "the earlier services are incompatible with the others")

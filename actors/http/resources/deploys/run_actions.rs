@@ -96,12 +96,7 @@ pub(super) fn add_kept(
     if !request.no_recreate {
         share_volumes(target, request, notes);
     }
-    // A service that is kept may depend on one that was removed.
-    let mut checked = target.clone();
-    let exists = |name: &WorkloadName| target.workloads().any(|(own, ..)| own == name);
-    checked.services.iter_mut().for_each(|spec| spec.depends_on.retain(exists));
-    checked.tasks.iter_mut().for_each(|spec| spec.depends_on.retain(exists));
-    mill_config::validate(&checked).map(|_| kept).map_err(|complaints| {
+    mill_config::validate(&target.without_dangling_names()).map(|_| kept).map_err(|complaints| {
         let first = complaints.list.first().map(|complaint| complaint.message.clone()).unwrap_or_default();
         ApiError::new(Code::Conflict, "these services are incompatible with the unchanged ones")
             .because(first)

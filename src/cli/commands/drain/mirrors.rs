@@ -10,10 +10,10 @@ use crate::error::CliError;
 use crate::ui::Ui;
 use crate::volumes::mirrors::{STALLED_AFTER, describe, wait_or_warn};
 
-/// Lists the mirrored volumes of a node. An error must not prevent the drain.
-pub(super) async fn primaries_on(api: &Api, node: &NodeName) -> Vec<VolumeId> {
+/// Lists the mirrored volumes of some nodes. An error must not prevent the drain.
+pub(super) async fn primaries_on(api: &Api, nodes: &[NodeName]) -> Vec<VolumeId> {
     let volumes = api.volumes().await.unwrap_or_default();
-    volumes.iter().filter(|it| it.node == *node && it.mirror.is_some()).map(Volume::id).collect()
+    volumes.iter().filter(|it| nodes.contains(&it.node) && it.mirror.is_some()).map(Volume::id).collect()
 }
 
 /// A volume that couldn't switch was copied, and gets a new mirror. Without `may_wait`, this only warns of that.

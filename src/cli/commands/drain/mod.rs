@@ -2,6 +2,7 @@
 
 mod domains;
 mod mirrors;
+mod removal;
 mod replacements;
 mod volume_loss;
 
@@ -11,20 +12,19 @@ use clap::Args;
 use mill_api::allocs::{Alloc, AllocQuery, WorkloadKind};
 use mill_api::client::ClientError;
 use mill_api::daemon::DaemonState;
-use mill_api::nodes::{Node, NodeKnowledge, RemoveQuery, RemovedNode};
+use mill_api::nodes::{DRAIN_SEVERAL, DrainRequest, Node, RemoveQuery};
 use mill_api::plan::NodeRefusal;
-use mill_api::routes::HostRoute;
 use mill_api::volumes::Volume;
-use mill_api::{Api, Code};
-use mill_model::route::ANY_HOST;
+use mill_api::{Api, ApiError, Code};
 use mill_model::{NodeName, Workload};
 use tokio::time::{Instant, sleep};
 
+pub(crate) use self::removal::{RemoveArgs, remove};
+use self::removal::{routes_for_reminder, tell_removed};
 use crate::connection::ConnectionArgs;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::follow::interrupted;
-use crate::invocation::Invocation;
 use crate::membership::unanswered;
 use crate::ui::Ui;
 
@@ -43,10 +43,13 @@ const NAMES_SHOWN: usize = 5;
 /// their services, as with `mill volume move`. A mirror on the node is copied to another, and its volume has no automatic
 /// failover meanwhile. Once the node is empty, the command waits up to 90 seconds for the moved
 /// services to be healthy. Ctrl-C leaves the drain running; use `mill resume` to cancel it.
+///
+/// Several nodes are drained together, so that nothing moves from one of them to another.
 #[derive(Debug, Args)]
 pub(crate) struct DrainArgs {
-    /// Name of the node
-    node: NodeName,
+    /// Names of the nodes
+    #[arg(value_name = "NODE", required = true)]
+    nodes: Vec<NodeName>,
 
     /// Fail if the node isn't empty after this duration, such as 10m. The drain continues
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
@@ -65,33 +68,9 @@ pub(crate) struct DrainArgs {
 /// Replicas are rebalanced onto the node after 30 seconds, unless you disabled this with `mill settings rebalance=off`.
 #[derive(Debug, Args)]
 pub(crate) struct ResumeArgs {
-    /// Name of the node
-    node: NodeName,
-
-    #[command(flatten)]
-    pub(crate) reach: ConnectionArgs,
-}
-
-/// Remove a node from the cluster
-///
-/// Use this for a node that is drained or permanently down. If the node is up or returns later, it stops its remaining
-/// containers and can join again as a new node. The cluster rotates the keys that the node held, and the command lists
-/// the secrets that the node could read.
-///
-/// If the node has the only copy of a volume, the command shows the volume and its last backup, and asks for
-/// confirmation on a terminal.
-#[derive(Debug, Args)]
-pub(crate) struct RemoveArgs {
-    /// Name of the node
-    node: NodeName,
-
-    /// Remove the node even if it isn't empty. Its replicas are rescheduled and its tasks are marked failed
-    #[arg(long)]
-    force: bool,
-
-    /// Skip the confirmation for volumes that exist only on this node
-    #[arg(short, long)]
-    yes: bool,
+    /// Names of the nodes
+    #[arg(value_name = "NODE", required = true)]
+    nodes: Vec<NodeName>,
 
     #[command(flatten)]
     pub(crate) reach: ConnectionArgs,
@@ -117,46 +96,59 @@ pub(crate) struct LeaveArgs {
 
 pub(crate) async fn drain(ui: &mut Ui<'_>, api: &Api, args: &DrainArgs) -> Result<(), CliError> {
     let begun = Instant::now();
-    let services = replacements::healthy_on(api, &args.node).await?;
-    let mirrored = mirrors::primaries_on(api, &args.node).await;
-    let node = api.drain_node(&args.node).await?;
+    let time_left = || args.deadline.map(|deadline| deadline.saturating_sub(begun.elapsed()));
+    let services = replacements::healthy_on(api, &args.nodes).await?;
+    let mirrored = mirrors::primaries_on(api, &args.nodes).await;
+    let nodes = match args.nodes.as_slice() {
+        [only] => vec![api.drain_node(only).await?],
+        all => api.call(DRAIN_SEVERAL, &(), &DrainRequest { nodes: all.to_vec() }).await?,
+    };
     if args.detach {
-        return tell(ui, &node, "is draining");
+        return tell(ui, &args.nodes, nodes.into_iter().map(|node| (node, "is draining")));
     }
-    match empty(ui, api, &args.node, args.deadline).await? {
-        DrainOutcome::Nothing { node, keeps_mirror } => {
-            let time_left = args.deadline.map(|deadline| deadline.saturating_sub(begun.elapsed()));
-            replacements::wait(ui, api, services, time_left).await?;
-            mirrors::wait_for_moved(ui, api, &mirrored, args.deadline.is_none()).await?;
-            tell(ui, &node, if keeps_mirror { "is drained, but still has a mirror" } else { "is empty" })
+
+    let mut drained = vec![];
+    for Node { name, .. } in &nodes {
+        match empty(ui, api, name, time_left()).await? {
+            DrainOutcome::Nothing { node, keeps_mirror } => {
+                drained.push((
+                    *node,
+                    if keeps_mirror { "is drained, but still has a mirror" } else { "is empty" },
+                ));
+            }
+            DrainOutcome::Some => {
+                return Err(CliError::new(Exit::Failed, format!("{name} isn't empty yet"))
+                    .because("the deadline has passed; the drain continues")
+                    .hint("`mill why NAME` explains why a workload can't be moved; `mill resume` cancels the drain"));
+            }
+            DrainOutcome::Interrupted => return Err(left_to_itself(name, &args.nodes)),
         }
-        DrainOutcome::Some => Err(CliError::new(Exit::Failed, format!("{} isn't empty yet", args.node))
-            .because("the deadline has passed; the drain continues")
-            .hint("`mill why NAME` explains why a workload can't be moved; `mill resume` cancels the drain")),
-        DrainOutcome::Interrupted => Err(left_to_itself(&args.node)),
     }
+    replacements::wait(ui, api, services, time_left()).await?;
+    mirrors::wait_for_moved(ui, api, &mirrored, args.deadline.is_none()).await?;
+    tell(ui, &args.nodes, drained)
 }
 
 pub(crate) async fn resume(ui: &mut Ui<'_>, api: &Api, args: &ResumeArgs) -> Result<(), CliError> {
-    let node = api.resume_node(&args.node).await?;
-    tell(ui, &node, "is schedulable")
+    if args.nodes.len() > 1 {
+        find_all(&api.nodes().await?, &args.nodes)?;
+    }
+    let mut resumed = vec![];
+    for name in &args.nodes {
+        resumed.push((api.resume_node(name).await?, "is schedulable"));
+    }
+    tell(ui, &args.nodes, resumed)
 }
 
-pub(crate) async fn remove(
-    ui: &mut Ui<'_>,
-    invocation: &Invocation,
-    args: &RemoveArgs,
-) -> Result<(), CliError> {
-    let api = &invocation.api()?;
-    invocation.connection().learn(&api.nodes().await?);
-    volume_loss::confirm(ui, api, &args.node, args.yes).await?;
-    let routes = routes_for_reminder(api).await;
-    let node = api.remove_node(&args.node, RemoveQuery { force: args.force }).await?;
-    let connection = invocation.connection().forget(&node.node);
-    tell_removed(ui, &node, &routes, "is removed from the cluster")?;
-    match connection {
-        Some((context, url)) => ui.say(&format!("the context `{context}` now connects to {url}")),
-        None => Ok(()),
+/// Returns each named node once. A command checks all names before it changes the first node.
+fn find_all<'a>(all: &'a [Node], names: &[NodeName]) -> Result<Vec<&'a Node>, CliError> {
+    match names.iter().find(|name| all.iter().all(|node| node.name != **name)) {
+        Some(name) => {
+            let error = ApiError::new(Code::NotFound, format!("there is no node `{name}`"));
+            Err(ClientError::Refused(Box::new(error.hint("`mill nodes` lists them; nothing was changed")))
+                .into())
+        }
+        None => Ok(all.iter().filter(|node| names.contains(&node.name)).collect()),
     }
 }
 
@@ -171,7 +163,11 @@ pub(crate) async fn leave(ui: &mut Ui<'_>, api: &Api, args: &LeaveArgs) -> Resul
     api.drain_node(&name).await?;
     match empty(ui, api, &name, args.deadline).await? {
         DrainOutcome::Nothing { .. } | DrainOutcome::Some => {}
-        DrainOutcome::Interrupted => return Err(left_to_itself(&name).because("the node is still a member")),
+        DrainOutcome::Interrupted => {
+            return Err(
+                left_to_itself(&name, std::slice::from_ref(&name)).because("the node is still a member")
+            );
+        }
     }
     volume_loss::confirm(ui, api, &name, args.yes).await.map_err(|error| CliError {
         hint: Some(format!(
@@ -182,7 +178,7 @@ pub(crate) async fn leave(ui: &mut Ui<'_>, api: &Api, args: &LeaveArgs) -> Resul
     let time_left = args.deadline.map(|deadline| deadline.saturating_sub(begun.elapsed()));
     tokio::select! {
         waited = domains::wait_for_resolvers(ui, api, &name, time_left) => waited?,
-        () = interrupted() => return Err(left_to_itself(&name).because("the node is still a member")),
+        () = interrupted() => return Err(left_to_itself(&name, std::slice::from_ref(&name)).because("the node is still a member")),
     }
     let routes = routes_for_reminder(api).await;
     let node = api.remove_node(&name, RemoveQuery { force: true }).await?;
@@ -195,63 +191,26 @@ pub(crate) async fn leave(ui: &mut Ui<'_>, api: &Api, args: &LeaveArgs) -> Resul
 
 /// Returns the error for a node that isn't empty yet. It must be an error, so that `mill drain node-2 && reboot`
 /// doesn't reboot the node too early.
-fn left_to_itself(node: &NodeName) -> CliError {
+fn left_to_itself(node: &NodeName, all: &[NodeName]) -> CliError {
+    let all: Vec<&str> = all.iter().map(NodeName::as_str).collect();
     CliError::new(Exit::Interrupted, format!("{node} isn't empty yet; the drain continues"))
-        .hint(format!("to cancel the drain, run `mill resume {node}`"))
+        .hint(format!("to cancel the drain, run `mill resume {}`", all.join(" ")))
 }
 
-fn tell(ui: &mut Ui<'_>, node: &Node, what: &str) -> Result<(), CliError> {
-    match ui.json {
-        true => ui.answer(node, |_, _| String::new()),
-        false => ui.say(&format!("{} {what}", node.name)),
-    }
-}
-
-/// A reminder of DNS records must not prevent a removal. The first release can't list routes.
-async fn routes_for_reminder(api: &Api) -> Vec<HostRoute> {
-    api.routes().await.unwrap_or_default()
-}
-
-fn tell_removed(
+/// The JSON answer is a list if several names were given.
+fn tell<'a>(
     ui: &mut Ui<'_>,
-    removed: &RemovedNode,
-    routes: &[HostRoute],
-    what: &str,
+    names: &[NodeName],
+    results: impl IntoIterator<Item = (Node, &'a str)>,
 ) -> Result<(), CliError> {
-    if ui.json {
-        return ui.answer(removed, |_, _| String::new());
+    if !ui.json {
+        return results.into_iter().try_for_each(|(node, what)| ui.say(&format!("{} {what}", node.name)));
     }
-    ui.say(&format!("{} {what}", removed.node.name))?;
-    if let Some(route) = routes.iter().find(|route| route.host != ANY_HOST) {
-        ui.say(&format!("if the DNS records of {} or your other domains, or a load balancer, still point at {}, remove that address: requests to it now fail", route.host, removed.node.public_address()))?;
+    let nodes: Vec<Node> = results.into_iter().map(|(node, _)| node).collect();
+    match (names, nodes.as_slice()) {
+        ([_], [only]) => ui.answer(only, |_, _| String::new()),
+        _ => ui.answer(&nodes, |_, _| String::new()),
     }
-    removed.knows.as_ref().map_or(Ok(()), |knows| ui.say(&describe(knows)))
-}
-
-/// Describes the secrets that a node could read, the cluster's reaction, and what is left to do.
-fn describe(knows: &NodeKnowledge) -> String {
-    let mut keys = match knows.replaces_keys {
-        true => "The cluster is rotating its keys: the node can't read secrets that are set from now on."
-            .to_owned(),
-        false => "The cluster keeps its keys until all nodes run this version of mill.".to_owned(),
-    };
-    if let Some(until) = knows.tokens_until {
-        keys += &format!("\nTokens stored in CI pipelines are valid until {until}: replace them by then.");
-    }
-    let secrets = match knows.secrets {
-        0 => return keys,
-        1 => "the cluster's only secret".to_owned(),
-        count => format!("the cluster's {count} secrets"),
-    };
-    let names: Vec<String> = knows.used.iter().map(ToString::to_string).collect();
-    let used = match names.as_slice() {
-        [] => "None of them was used by a container on it.".to_owned(),
-        names => format!("Containers on it ran with {}.", names.join(", ")),
-    };
-    format!(
-        "It could read {secrets}. {used}\n{keys}\nIf another person may have the machine or its disk, give these secrets new values: \
-         `mill secret set NAME --roll`"
-    )
 }
 
 enum DrainOutcome {
@@ -352,7 +311,7 @@ struct Contents {
 
 async fn look(api: &Api, name: &NodeName) -> Result<Contents, ClientError> {
     let gone = || {
-        let gone = mill_api::ApiError::new(Code::NotFound, format!("there is no node `{name}` any more"));
+        let gone = ApiError::new(Code::NotFound, format!("there is no node `{name}` any more"));
         ClientError::Refused(Box::new(gone))
     };
     let node = api.nodes().await?.into_iter().find(|node| node.name == *name).ok_or_else(gone)?;
@@ -377,21 +336,6 @@ fn list(names: &[String]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn removed_node_is_told_with_what_it_knows_and_what_to_do() {
-        let knows = |secrets: u32, used: &[&str], replaces_keys: bool| {
-            let used = used.iter().map(|secret| secret.parse().unwrap()).collect();
-            describe(&NodeKnowledge { secrets, used, replaces_keys, tokens_until: None })
-        };
-        let all = knows(12, &["cert", "shop/key"], true);
-        assert!(all.starts_with(
-            "It could read the cluster's 12 secrets. Containers on it ran with cert, shop/key."
-        ));
-        assert!(all.ends_with("`mill secret set NAME --roll`"), "{all}");
-        assert!(knows(1, &[], true).starts_with("It could read the cluster's only secret. None of them"));
-        assert!(knows(0, &[], false).starts_with("The cluster keeps its keys until"));
-    }
 
     #[test]
     fn many_names_are_counted() {

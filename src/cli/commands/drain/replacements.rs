@@ -22,10 +22,10 @@ use crate::ui::Ui;
 /// Covers an image pull and a database's start. The drain itself has succeeded, so a slower service is only reported.
 const WAIT_MAX: Duration = Duration::from_secs(90);
 
-/// Returns the fully healthy services with a replica on a node.
-pub(super) async fn healthy_on(api: &Api, node: &NodeName) -> Result<BTreeSet<Workload>, ClientError> {
+/// Returns the fully healthy services with a replica on one of some nodes.
+pub(super) async fn healthy_on(api: &Api, nodes: &[NodeName]) -> Result<BTreeSet<Workload>, ClientError> {
     let mut allocs = api.allocs(&AllocQuery::default()).await?;
-    allocs.retain(|alloc| alloc.node == *node && alloc.kind == WorkloadKind::Service);
+    allocs.retain(|alloc| nodes.contains(&alloc.node) && alloc.kind == WorkloadKind::Service);
     let services: BTreeSet<Workload> = allocs.into_iter().map(|alloc| alloc.workload).collect();
     Ok(&services - &unhealthy(api).await?)
 }

@@ -39,6 +39,7 @@ pub(super) async fn explain(api: &Api, name: &str) -> Result<Option<NodeExplanat
     status.incidents.retain(|incident| incident.node == node.name);
     for verdict in &mut status.availability {
         verdict.causes.retain(|cause| cause.nodes.contains(&node.name));
+        verdict.zones = None;
     }
     status.availability.retain(|verdict| !verdict.causes.is_empty());
 

@@ -8,10 +8,11 @@ use mill_fsm::mirror::{keeps_anonymous_volume, required_users};
 use mill_fsm::volume::Volume;
 use mill_model::names::VolumeName;
 use mill_model::{NodeId, ProjectName, ProjectSpec, Resources, ServiceSpec, VolumeId, Workload};
-use mill_scheduler::{Unplaceable, VolumeSite};
+use mill_scheduler::{Presence, Unplaceable, VolumeSite};
 
 use super::{Layout, Obstacle};
-use crate::leader::mirror_room;
+use crate::leader::copy_sites::Purpose;
+use crate::leader::{affinity, mirror_room};
 
 /// Lists the volumes that have a mirror, or need one.
 pub(super) fn present(cluster: &Cluster) -> BTreeSet<VolumeId> {
@@ -55,35 +56,47 @@ impl<'a> Layout<'a> {
         }
 
         for ((Reverse(present), primary), users) in groups {
-            let refusal = self.take_secondary(target, &users, primary, present).err();
-            self.planned_users.extend(users.iter().map(|user| (&user.name, refusal.clone())));
+            let secondary = self.take_secondary(target, &users, primary, present);
+            for user in users {
+                if let Ok(node) = secondary {
+                    affinity::add(&mut self.nodes, node, (&target.name, user), Presence::Copy);
+                }
+                self.planned_users.insert(&user.name, secondary.clone());
+            }
         }
     }
 
-    /// Prefers the present secondary, and then the node with the most free memory, as the leader does.
+    /// Chooses as the leader does: the present secondary stays unless another zone is required.
     fn take_secondary(
         &mut self,
         target: &ProjectSpec,
         users: &[&ServiceSpec],
         primary: NodeId,
         present: Option<NodeId>,
-    ) -> Result<(), Unplaceable> {
+    ) -> Result<NodeId, Unplaceable> {
         let cluster = self.cluster;
+        let requires_zones = users.iter().any(|user| user.requires_zones());
+        let stays = |node| {
+            Some(node) == present && (!requires_zones || cluster.are_in_different_zones(primary, node))
+        };
+        let rank = |node| Purpose::Mirror { requires_zones }.rank(cluster, primary, node);
         let fits =
             |node| node != primary && cluster.can_mirror(node) && cluster.have_equal_sectors(primary, node);
         let mut candidates: Vec<_> = self.nodes.iter_mut().filter(|node| fits(node.id)).collect();
-        candidates
-            .sort_unstable_by_key(|node| (Some(node.id) != present, Reverse(node.free.memory), node.id));
+        candidates.sort_unstable_by_key(|node| {
+            (!stays(node.id), rank(node.id), Reverse(node.free.memory), node.id)
+        });
 
         let mut refusal = Unplaceable { misfits: BTreeMap::new() };
         for node in candidates {
             let mut after = node.clone();
+            after.residents.ignore_copies();
             // A drained secondary keeps its mirror until another node has it.
             after.unready.take_if(|_| Some(node.id) == present);
             match users.iter().try_for_each(|user| mirror_room::reserve(&mut after, target, user)) {
                 Ok(()) => {
                     node.free = after.free;
-                    return Ok(());
+                    return Ok(node.id);
                 }
                 Err(refused) => refusal.misfits.extend(refused.misfits),
             }
@@ -141,6 +154,28 @@ impl<'a> Layout<'a> {
             return self.mirror_obstacle(project, name, node);
         }
         Some(Obstacle::AnonymousVolume(path.to_owned()))
+    }
+
+    pub(super) fn planned_secondary(
+        &self,
+        project: &ProjectName,
+        spec: &ServiceSpec,
+    ) -> Option<&Result<NodeId, Unplaceable>> {
+        self.planned_users.get(&spec.name).filter(|_| self.planned == Some(project))
+    }
+
+    /// Returns true if the mirror of a service or its sidecars is on one of some nodes.
+    pub(super) fn loses_secondary(
+        &self,
+        project: &ProjectName,
+        owner: &'a ServiceSpec,
+        failed: &BTreeSet<NodeId>,
+    ) -> bool {
+        self.with_sidecars(project, owner).any(|spec| {
+            let planned = self.planned_secondary(project, spec).and_then(|it| it.as_ref().ok().copied());
+            let secondary = planned.or_else(|| self.secondary_site(project, spec).map(|site| site.node));
+            secondary.is_some_and(|node| failed.contains(&node))
+        })
     }
 
     /// Returns the node to which a service goes with its mirror.

@@ -1,11 +1,11 @@
-//! Finds the losses that `availability: high` forbids, and those that a deploy would add.
+//! Finds the losses that `availability` forbids, and those that a deploy would add.
 
 use std::collections::BTreeSet;
 
 use mill_fsm::{Cluster, Step};
-use mill_model::{NodeId, ProjectSpec, ServiceSpec};
+use mill_model::{NodeId, ProjectName, ProjectSpec, ServiceSpec, WorkloadName};
 
-use super::{Layout, Loss, Obstacle};
+use super::{Layout, Loss, Obstacle, ZoneLoss};
 use crate::leader::DownNodes;
 
 /// Returns true if any service of the cluster requires high availability.
@@ -16,14 +16,30 @@ pub fn exist(cluster: &Cluster) -> bool {
 
 /// Lists the losses of the services that require high availability.
 pub fn unmet(layout: &Layout<'_>, voters: &BTreeSet<NodeId>) -> Vec<Loss> {
-    let services = layout.services().filter(|(_, spec)| spec.requires_high_availability());
-    let mut required = BTreeSet::new();
-    required.extend(
-        services.map(|(project, spec)| (project, spec.container.network_owner().unwrap_or(&spec.name))),
-    );
+    let required = owners_with(layout, ServiceSpec::requires_high_availability);
     let mut losses = layout.losses(voters);
     losses.retain(|loss| required.contains(&(&loss.workload.project, &loss.workload.name)));
     losses
+}
+
+/// Lists the losses of the services that must survive the loss of a zone.
+pub fn unmet_in_zones(layout: &Layout<'_>, voters: &BTreeSet<NodeId>) -> Vec<ZoneLoss> {
+    let required = owners_with(layout, ServiceSpec::requires_zones);
+    if required.is_empty() {
+        return vec![];
+    }
+    let mut losses = layout.zone_losses(voters);
+    losses.retain(|loss| required.contains(&(&loss.workload.project, &loss.workload.name)));
+    losses
+}
+
+/// A sidecar's requirement is its owner's.
+fn owners_with<'a>(
+    layout: &Layout<'a>,
+    requires: fn(&ServiceSpec) -> bool,
+) -> BTreeSet<(&'a ProjectName, &'a WorkloadName)> {
+    let services = layout.services().filter(|(_, spec)| requires(spec));
+    services.map(|(project, spec)| (project, spec.container.network_owner().unwrap_or(&spec.name))).collect()
 }
 
 /// Lists the requirements that a deploy would break: its own, and those of other projects for lack of room.
@@ -58,6 +74,43 @@ pub fn broken_by(
         }
     };
     let mut losses = unmet(&Layout::new(cluster, &none).after_deploy(down, target, steps), voters);
+    losses.retain(|loss| !existed(loss));
+    losses
+}
+
+/// As [`broken_by`], for `availability: multi-zone`.
+pub fn broken_in_zones(
+    cluster: &Cluster,
+    down: &DownNodes,
+    voters: &BTreeSet<NodeId>,
+    target: &ProjectSpec,
+    steps: &[Step],
+) -> Vec<ZoneLoss> {
+    if !cluster.requires_zones() && !target.services.iter().any(ServiceSpec::requires_zones) {
+        return vec![];
+    }
+    let none = DownNodes::new();
+    let before = unmet_in_zones(&Layout::new(cluster, &none), voters);
+    let was_required = cluster
+        .last_spec(&target.name)
+        .is_some_and(|last| last.services.iter().any(ServiceSpec::requires_zones));
+    // These change with the nodes that a deploy chooses.
+    let is_of_placement = |obstacle: &Obstacle| {
+        matches!(
+            obstacle,
+            Obstacle::NoNode(_) | Obstacle::NotRunning | Obstacle::MirrorInZone | Obstacle::Mirror(_)
+        )
+    };
+    let existed = |loss: &ZoneLoss| {
+        let mut old = before.iter().filter(|old| old.workload == loss.workload);
+        match &loss.obstacle {
+            _ if loss.workload.project != target.name => old.any(|old| old.zone == loss.zone),
+            Obstacle::NoQuorum | Obstacle::NoZones => was_required,
+            obstacle if is_of_placement(obstacle) => old.any(|old| is_of_placement(&old.obstacle)),
+            obstacle => old.any(|old| old.obstacle == *obstacle),
+        }
+    };
+    let mut losses = unmet_in_zones(&Layout::new(cluster, &none).after_deploy(down, target, steps), voters);
     losses.retain(|loss| !existed(loss));
     losses
 }

@@ -12,7 +12,7 @@ use mill_model::mirror::MirrorKey;
 use mill_model::names::VolumeName;
 use mill_model::{NodeId, ProjectName, ServiceSpec, VolumeId};
 
-use super::{choose_secondary, choose_successor, replacement_time};
+use super::{choose_secondary, choose_successor, replacement_time, requires_zones};
 use crate::leader::placement::drains_volumes;
 use crate::leader::transfers::VolumeGroup;
 use crate::leader::{Decision, DownNodes, LeaderInput};
@@ -214,10 +214,20 @@ impl<'a> Planner<'a> {
             !idle.contains(&present) && facts.cluster.nodes.get(&present).is_some_and(|node| !node.drains);
         let should_go = drains_volumes(facts.cluster, present)
             || is_working && self.choose(volumes, |node| node == present).is_none();
-        if !should_go {
-            return Some(present);
-        }
-        Some(self.choose_with_room(volumes, |node| node != present).unwrap_or(present))
+        let next = if should_go {
+            self.choose_with_room(volumes, |node| node != present)
+        } else if is_working && !self.is_in_right_zone(volumes, present) {
+            self.choose_with_room(volumes, |node| facts.cluster.are_in_different_zones(self.primary, node))
+        } else {
+            None
+        };
+        Some(next.unwrap_or(present))
+    }
+
+    fn is_in_right_zone(&self, volumes: &VolumeGroup, secondary: NodeId) -> bool {
+        let cluster = self.facts.cluster;
+        cluster.are_in_different_zones(self.primary, secondary)
+            || !requires_zones(cluster, (self.project, volumes))
     }
 
     /// While the project changes, only a secondary that has failed is replaced. A deploy may stay open for days.
@@ -248,11 +258,20 @@ impl<'a> Planner<'a> {
         Some(self.choose_next(volumes, present).unwrap_or(present))
     }
 
-    /// Takes the nodes in turn. The leader would otherwise alternate between two that fail for a reason that it doesn't know.
+    /// After a node that is up, it takes the others in turn. The leader would otherwise alternate between two that fail for a
+    /// reason that it doesn't know.
     fn choose_next(&self, volumes: &VolumeGroup, failed: NodeId) -> Option<NodeId> {
+        if self.idle.contains(&failed) {
+            return self.choose_with_room(volumes, |_| true);
+        }
+
+        // From the primary's own zone, a mirror that requires another would go back to the node that has failed.
+        let may_return = self.facts.cluster.are_in_different_zones(self.primary, failed);
         let nodes = || self.facts.cluster.nodes.keys().copied();
-        let mut in_turn = nodes().filter(|node| *node > failed).chain(nodes().filter(|node| *node < failed));
-        in_turn.find_map(|next| self.choose_with_room(volumes, |node| node == next))
+        let in_turn = nodes().filter(|node| *node > failed).chain(nodes().filter(|node| *node < failed));
+        in_turn
+            .filter(|next| !may_return || self.is_in_right_zone(volumes, *next))
+            .find_map(|next| self.choose_with_room(volumes, |node| node == next))
     }
 
     fn choose_with_room(

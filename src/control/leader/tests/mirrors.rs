@@ -3,6 +3,7 @@
 mod disk_space;
 mod jobs;
 mod restores;
+mod zones;
 
 use std::collections::BTreeSet;
 use std::time::Duration;

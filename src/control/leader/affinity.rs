@@ -1,0 +1,176 @@
+//! Tells the scheduler what a project has on each node, and finds the replicas that must follow another service.
+//!
+//! Only projects with `beside`, `apart-from` or `max-per-node` are tracked.
+
+use std::collections::BTreeSet;
+
+use mill_fsm::{Alloc, Cluster, Project, StepState};
+use mill_model::spec::{Place, companions};
+use mill_model::{NodeId, Phase, ProjectName, ProjectSpec, ServiceSpec, VolumeId, Workload, WorkloadName};
+use mill_scheduler::{NodeView, Presence, Request};
+
+pub(super) fn track_all(cluster: &Cluster, nodes: &mut [NodeView<'_>]) {
+    let deploys = cluster.active_deploys();
+    for project in cluster.projects.values().filter(|it| !deploys.contains_key(&it.name) && has_rules(it)) {
+        track_data(cluster, nodes, &project.name, &[]);
+        add_replicas(cluster, nodes, &project.name);
+    }
+    for deploy in deploys.values() {
+        track_deploy(cluster, nodes, &deploy.target);
+    }
+}
+
+/// Tracks a project anew, while a deploy changes it or is planned.
+pub(super) fn track_deploy(cluster: &Cluster, nodes: &mut [NodeView<'_>], target: &ProjectSpec) {
+    if needs_tracking(cluster, target) {
+        track_data(cluster, nodes, &target.name, &target.services);
+        add_replicas(cluster, nodes, &target.name);
+    }
+}
+
+/// Tracks a project anew, as it is after a deploy. The caller adds the replicas.
+pub(super) fn track_result(cluster: &Cluster, nodes: &mut [NodeView<'_>], target: &ProjectSpec) {
+    if needs_tracking(cluster, target) {
+        track_data(cluster, nodes, &target.name, &target.services);
+    }
+}
+
+fn needs_tracking(cluster: &Cluster, target: &ProjectSpec) -> bool {
+    target.workloads().flat_map(|(.., place)| place).any(Place::concerns_neighbours)
+        || cluster.projects.get(&target.name).is_some_and(has_rules)
+}
+
+fn has_rules(project: &Project) -> bool {
+    let of_services = project.services.values().flat_map(|service| &service.spec.place);
+    let of_tasks = project.tasks.values().flat_map(|task| &task.spec.place);
+    of_services.chain(of_tasks).any(Place::concerns_neighbours)
+}
+
+/// A service's data has the rules of its `coming` version, if there is one.
+fn track_data(cluster: &Cluster, nodes: &mut [NodeView<'_>], project: &ProjectName, coming: &[ServiceSpec]) {
+    nodes.iter_mut().for_each(|node| node.residents.track(project));
+
+    let present = cluster.projects.get(project).into_iter().flat_map(|it| it.services.values());
+    let present = present.map(|it| &*it.spec).filter(|it| coming.iter().all(|new| new.name != it.name));
+    for service in coming.iter().chain(present) {
+        for (node, presence) in volumes_of(cluster, project, service).iter().flat_map(|id| sites(cluster, id))
+        {
+            add(nodes, node, (project, service), presence);
+        }
+    }
+}
+
+fn add_replicas(cluster: &Cluster, nodes: &mut [NodeView<'_>], project: &ProjectName) {
+    let workloads = cluster.workloads_with_allocs().filter(|workload| workload.project == *project);
+    for alloc in workloads.flat_map(|it| cluster.allocs_of(it)).filter(|it| it.is_live() && !it.is_task) {
+        let view = nodes.iter_mut().find(|view| view.id == alloc.node);
+        let presence = if is_staying(alloc) { Presence::Replica } else { Presence::LeavingReplica };
+        if let Some(view) = view {
+            view.residents.add(project, &alloc.workload.name, presence, rules_of(cluster, alloc));
+        }
+    }
+}
+
+pub(super) fn add(
+    nodes: &mut [NodeView<'_>],
+    node: NodeId,
+    (project, service): (&ProjectName, &ServiceSpec),
+    presence: Presence,
+) {
+    if let Some(view) = nodes.iter_mut().find(|view| view.id == node) {
+        view.residents.add(project, &service.name, presence, &service.place);
+    }
+}
+
+/// Lists the volumes that tie a service to one node. The anonymous volumes of several replicas don't.
+fn volumes_of(cluster: &Cluster, project: &ProjectName, service: &ServiceSpec) -> Vec<VolumeId> {
+    let named = cluster.volumes_of(project, &service.container).filter(|(_, volume)| !volume.is_deleted);
+    let mut ids: Vec<VolumeId> = named.map(|(id, _)| id).collect();
+    if service.container.has_anonymous_volumes() && service.replicas <= 1 && !service.per_node {
+        let own = cluster.anonymous_volumes(project).filter(|(.., owner)| owner.service == service.name);
+        ids.extend(own.map(|(id, ..)| id.clone()));
+    }
+    ids
+}
+
+/// Lists the nodes on which a volume is, or may be next.
+fn sites(cluster: &Cluster, id: &VolumeId) -> Vec<(NodeId, Presence)> {
+    let Some(volume) = cluster.volumes.get(id) else { return vec![] };
+    let transfer = cluster.transfer_of(id).filter(|transfer| transfer.changes_node());
+    let arriving = transfer.map(|transfer| transfer.to).or_else(|| volume.next_node());
+    let mirror = cluster.mirror_of(id).into_iter().flat_map(|it| [it.pair.secondary, it.plan.secondary]);
+    let copies = mirror.flatten().chain(volume.standby.as_ref().map(|standby| standby.node));
+
+    let mut sites = vec![(volume.node, Presence::Data)];
+    sites.extend(arriving.map(|node| (node, Presence::ArrivingData)));
+    sites.extend(copies.map(|node| (node, Presence::Copy)));
+    sites
+}
+
+/// Returns true if a service that a replica must run beside has gone to other nodes. A rollout may still bring it back.
+pub(super) fn is_parted(cluster: &Cluster, alloc: &Alloc) -> bool {
+    companions_of(cluster, alloc).any(|companion| {
+        let deploy = cluster.active_deploy(&companion.project);
+        let step = deploy.and_then(|deploy| deploy.steps.get(&companion.name));
+        if step.is_some_and(|step| matches!(step.state, StepState::Rolling | StepState::RollingBack)) {
+            return false;
+        }
+
+        let mut nodes = data_nodes(cluster, &companion);
+        nodes.extend(cluster.allocs_of(&companion).filter(|it| is_staying(it)).map(|it| it.node));
+        !nodes.is_empty() && !nodes.contains(&alloc.node)
+    })
+}
+
+/// Returns true if a replica's node has the data of a service that it must run beside.
+pub(super) fn is_beside_data(cluster: &Cluster, alloc: &Alloc) -> bool {
+    companions_of(cluster, alloc).any(|companion| data_nodes(cluster, &companion).contains(&alloc.node))
+}
+
+fn companions_of<'a>(cluster: &'a Cluster, alloc: &'a Alloc) -> impl Iterator<Item = Workload> {
+    let rules = if alloc.is_task { &[] } else { rules_of(cluster, alloc) };
+    companions(rules).map(|name| Workload { project: alloc.workload.project.clone(), name: name.clone() })
+}
+
+fn data_nodes(cluster: &Cluster, Workload { project, name }: &Workload) -> BTreeSet<NodeId> {
+    let service = cluster.projects.get(project).and_then(|it| it.services.get(name));
+    let ids = service.into_iter().flat_map(|service| volumes_of(cluster, project, &service.spec));
+    ids.filter_map(|id| Some(cluster.volumes.get(&id)?.node)).collect()
+}
+
+fn rules_of<'a>(cluster: &'a Cluster, alloc: &Alloc) -> &'a [Place] {
+    cluster.runnables.get(&alloc.version.hash).map_or(&[], |runnable| runnable.place())
+}
+
+fn is_staying(alloc: &Alloc) -> bool {
+    alloc.is_wanted() && !alloc.is_task && alloc.status.phase != Phase::Lost
+}
+
+/// As [`followers`], in the config that the project has or is getting.
+pub(super) fn followers_in<'a>(cluster: &'a Cluster, service: &Workload) -> Vec<Request<'a>> {
+    match (cluster.active_deploy(&service.project), cluster.projects.get(&service.project)) {
+        (Some(deploy), _) => followers(deploy.target.services.iter(), &service.name),
+        (None, Some(project)) => followers(project.services.values().map(|it| &*it.spec), &service.name),
+        (None, None) => vec![],
+    }
+}
+
+/// Returns a request for each replica that a node gets together with one of a service.
+pub(super) fn followers<'a>(
+    services: impl Iterator<Item = &'a ServiceSpec>,
+    name: &WorkloadName,
+) -> Vec<Request<'a>> {
+    let services: Vec<&ServiceSpec> = services.collect();
+    let mut requests = vec![];
+    for follower in services.iter().filter(|it| companions(&it.place).any(|other| other == name)) {
+        let leading = services.iter().find(|it| it.name == *name).map_or(1, |it| it.replicas);
+        let share = follower.replicas.div_ceil(leading.max(1));
+        requests.extend((0..share).map(|_| Request::new(&follower.container, &follower.place, None)));
+    }
+    requests
+}
+
+/// Subjects a user of a volume to the rules between services. A task runs when its turn comes, and ties no volume to a node.
+pub(super) fn as_member<'a>(request: Request<'a>, spec: &'a ProjectSpec, name: &WorkloadName) -> Request<'a> {
+    spec.service(name).map_or(request, |service| request.within(&spec.name, Some(&service.name)))
+}
