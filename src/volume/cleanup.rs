@@ -32,7 +32,16 @@ pub(crate) fn due_leftover<'a>(context: &Context<'a>, id: &VolumeId) -> Option<&
         .cluster
         .disk(id)
         .is_none_or(|(volume, _)| volume.is_in_place() && context.disks.contains_key(id));
-    is_reachable.then_some(leftover)
+    (is_reachable || was_on_earlier_disk(context, leftover)).then_some(leftover)
+}
+
+/// Returns true if a copy is older than the cloud volume that has its name now on another node. It went with its own disk.
+fn was_on_earlier_disk(context: &Context<'_>, leftover: &Leftover) -> bool {
+    context.cluster.disk(&leftover.volume).is_some_and(|(volume, _)| {
+        leftover.kind == LeftoverKind::Copy
+            && volume.node != leftover.node
+            && leftover.stamp.is_some_and(|stamp| stamp < volume.created_at)
+    })
 }
 
 impl Removal {
@@ -130,6 +139,7 @@ fn leftover_operations(context: &Context<'_>, leftover: &Leftover) -> Vec<Storag
                 .into_iter()
                 .collect();
         }
+        (LeftoverKind::Copy, _) if was_on_earlier_disk(context, leftover) => return vec![],
         (LeftoverKind::Copy, _) => {}
     }
     let transfer_of = |stamp: Timestamp| context.cluster.transfers.get(&TransferId(stamp.0));
