@@ -136,6 +136,9 @@ async fn remove(
             })
             .hint(format!("`mill drain {name}` moves them elsewhere first; `--force` ends them")));
     }
+    if !force && told.state != NodeState::Down {
+        refuse_last_image_copy(&cluster, &told)?;
+    }
     let id = told.id;
     refuse_lease_holder(&server, &cluster, &told, force)?;
     let replaces_keys = cluster.level >= ROTATED_KEYS;
@@ -150,6 +153,17 @@ async fn remove(
     server.propose(&caller.answering(&told), Command::RemoveNode(id)).await?;
     server.reaches(|cluster| !cluster.nodes.contains_key(&id)).await;
     Ok(told)
+}
+
+/// No registry has a pushed image.
+fn refuse_last_image_copy(cluster: &Cluster, node: &Node) -> Answer<()> {
+    let mut images = cluster.images.iter();
+    let Some((id, _)) = images.find(|(_, it)| it.holders.len() == 1 && it.holders.contains(&node.id)) else {
+        return Ok(());
+    };
+    let name = &node.name;
+    Err(ApiError::new(Code::Conflict, format!("{name} has the only copy of an image of {}", id.repository))
+        .hint(format!("`mill drain {name}` copies it to another node; `--force` gives it up")))
 }
 
 /// A removal ends a node's replicas at once, so a scheduler's replacement would start beside it. Only the user knows that a machine is off.

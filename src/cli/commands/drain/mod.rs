@@ -1,6 +1,7 @@
 //! `mill drain`, `resume`, `remove`, `leave`: nodes that are to do less.
 
 mod domains;
+mod images;
 mod mirrors;
 mod removal;
 mod replacements;
@@ -12,7 +13,7 @@ use clap::Args;
 use mill_api::allocs::{Alloc, AllocQuery, WorkloadKind};
 use mill_api::client::ClientError;
 use mill_api::daemon::DaemonState;
-use mill_api::nodes::{DRAIN_SEVERAL, DrainRequest, Node, RemoveQuery};
+use mill_api::nodes::{DRAIN_SEVERAL, DrainRequest, Node, NodeState, RemoveQuery};
 use mill_api::plan::NodeRefusal;
 use mill_api::volumes::Volume;
 use mill_api::{Api, ApiError, Code};
@@ -110,7 +111,18 @@ pub(crate) async fn drain(ui: &mut Ui<'_>, api: &Api, args: &DrainArgs) -> Resul
     let mut drained = vec![];
     for Node { name, .. } in &nodes {
         match empty(ui, api, name, time_left()).await? {
-            DrainOutcome::Nothing { node, keeps_mirror } => {
+            // Several nodes are drained in order to remove them.
+            DrainOutcome::Nothing { keeps_volume: true, .. } if nodes.len() > 1 => {
+                return Err(CliError::new(Exit::Failed, format!("{name} still has a volume"))
+                    .because("no other node can take it; the drain continues")
+                    .hint(
+                        "remove the obstacle, and run the command again; `mill resume` cancels the drain",
+                    ));
+            }
+            DrainOutcome::Nothing { node, keeps_volume: true, .. } => {
+                drained.push((*node, "is drained, but still has a volume"))
+            }
+            DrainOutcome::Nothing { node, keeps_mirror, .. } => {
                 drained.push((
                     *node,
                     if keeps_mirror { "is drained, but still has a mirror" } else { "is empty" },
@@ -169,7 +181,8 @@ pub(crate) async fn leave(ui: &mut Ui<'_>, api: &Api, args: &LeaveArgs) -> Resul
             );
         }
     }
-    volume_loss::confirm(ui, api, &name, args.yes).await.map_err(|error| CliError {
+    let yes = args.yes || ui.asks.is_none();
+    volume_loss::confirm(ui, api, &name, yes).await.map_err(|error| CliError {
         hint: Some(format!(
             "{name} is still a member, and drained; `mill resume {name}` makes it schedulable again"
         )),
@@ -217,6 +230,7 @@ enum DrainOutcome {
     Nothing {
         node: Box<Node>,
         keeps_mirror: bool,
+        keeps_volume: bool,
     },
     /// Something runs there, and the time is over.
     Some,
@@ -235,19 +249,27 @@ async fn empty(
     let (mut said, mut said_at) = (String::new(), Some(begun));
     loop {
         match look(api, name).await {
-            Ok(Contents { node, allocs: left, volumes, mirrored }) => {
+            Ok(Contents { node, allocs: left, volumes, mirrored, images, down }) => {
                 let reasons = || stuck(&volumes).chain(mirrors::staying(&mirrored));
                 let moving = volumes.iter().filter_map(|it| {
                     let trouble = it.stuck.as_ref().map(|reason| format!("; {reason}")).unwrap_or_default();
-                    Some(format!("the volume {} (moves to {}{trouble})", it.id(), it.moving_to.as_ref()?))
+                    let to = it.moving_to.as_ref()?;
+                    let state = if down.contains(to) { ", which is down" } else { "" };
+                    Some(format!("the volume {} (moves to {to}{state}{trouble})", it.id()))
                 });
                 let allocs = left.iter().map(|alloc| alloc.id.to_string());
-                let names =
-                    list(&allocs.chain(moving).chain(mirrors::leaving(&mirrored)).collect::<Vec<_>>());
+                let names = list(
+                    &allocs
+                        .chain(moving)
+                        .chain(mirrors::leaving(&mirrored))
+                        .chain(images)
+                        .collect::<Vec<_>>(),
+                );
                 if names.is_empty() {
                     reasons().try_for_each(|reason| ui.say(&reason))?;
                     let keeps_mirror = mirrors::staying(&mirrored).next().is_some();
-                    return Ok(DrainOutcome::Nothing { node: Box::new(node), keeps_mirror });
+                    let keeps_volume = stuck(&volumes).next().is_some();
+                    return Ok(DrainOutcome::Nothing { node: Box::new(node), keeps_mirror, keeps_volume });
                 }
                 if names != said {
                     ui.say(&format!("still on {name}: {names}"))?;
@@ -307,6 +329,10 @@ struct Contents {
     volumes: Vec<Volume>,
     /// The volumes of other nodes of which it has a copy.
     mirrored: Vec<Volume>,
+    /// The images that no node that stays has yet.
+    images: Vec<String>,
+    /// The cluster's nodes that are down.
+    down: Vec<NodeName>,
 }
 
 async fn look(api: &Api, name: &NodeName) -> Result<Contents, ClientError> {
@@ -314,7 +340,10 @@ async fn look(api: &Api, name: &NodeName) -> Result<Contents, ClientError> {
         let gone = ApiError::new(Code::NotFound, format!("there is no node `{name}` any more"));
         ClientError::Refused(Box::new(gone))
     };
-    let node = api.nodes().await?.into_iter().find(|node| node.name == *name).ok_or_else(gone)?;
+    let nodes = api.nodes().await?;
+    let node = nodes.iter().find(|node| node.name == *name).cloned().ok_or_else(gone)?;
+    let images = images::leaving(&images::list(api).await?, &nodes, name);
+    let down = nodes.into_iter().filter(|node| node.state == NodeState::Down).map(|node| node.name).collect();
     let allocs = if node.allocs == 0 { vec![] } else { api.allocs(&AllocQuery::default()).await? };
     let mut mine = allocs;
     mine.retain(|alloc| alloc.node == *name && !alloc.phase.is_terminal());
@@ -322,7 +351,7 @@ async fn look(api: &Api, name: &NodeName) -> Result<Contents, ClientError> {
     let (mirrored, mut volumes): (_, Vec<_>) =
         api.volumes().await?.into_iter().partition(|volume| mirrors::is_on(volume, name));
     volumes.retain(|volume| volume.node == *name && !volume.node_removed && volume.directory.is_none());
-    Ok(Contents { node, allocs: mine, volumes, mirrored })
+    Ok(Contents { node, allocs: mine, volumes, mirrored, images, down })
 }
 
 fn list(names: &[String]) -> String {

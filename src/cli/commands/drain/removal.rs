@@ -1,13 +1,16 @@
 //! `mill remove`: removes nodes, and says what they knew.
 
+use std::collections::BTreeSet;
+
 use clap::Args;
-use mill_api::Api;
+use mill_api::client::ClientError;
 use mill_api::nodes::{Node, NodeKnowledge, NodeState, RemoveQuery, RemovedNode};
 use mill_api::routes::HostRoute;
+use mill_api::{Api, ApiError, Code};
 use mill_model::NodeName;
 use mill_model::route::ANY_HOST;
 
-use super::{domains, find_all, volume_loss};
+use super::{domains, find_all, images, volume_loss};
 use crate::connection::ConnectionArgs;
 use crate::error::CliError;
 use crate::exit::Exit;
@@ -22,7 +25,7 @@ use crate::ui::Ui;
 /// the secrets that the node could read.
 ///
 /// If the node has the only copy of a volume, the command shows the volume and its last backup, and asks for
-/// confirmation on a terminal. For a drained node that is up, it waits one TTL for the names in `mill domain list`.
+/// confirmation on a terminal. With several nodes, a script then needs `--yes`. For a drained node that is up, it waits one TTL for the names in `mill domain list`.
 #[derive(Debug, Args)]
 pub(crate) struct RemoveArgs {
     /// Names of the nodes
@@ -51,10 +54,22 @@ pub(crate) async fn remove(
     invocation.connection().learn(&all);
     let names = match args.nodes.as_slice() {
         [only] => vec![only.clone()],
-        several => in_order(api, find_all(&all, several)?).await,
+        several => {
+            let nodes = find_all(&all, several)?;
+            if nodes.len() == all.len() {
+                return Err(CliError::new(Exit::Failed, "these are all of the cluster's nodes")
+                    .hint("add the new nodes first; `mill clean` removes Mill from a machine"));
+            }
+            if !args.force {
+                check_empty(api, &nodes, several).await?;
+            }
+            in_order(api, nodes).await
+        }
     };
     for name in &names {
-        volume_loss::confirm(ui, api, name, args.yes).await?;
+        // Without a terminal, only a single node is removed unasked, as it always was.
+        let is_unattended = ui.asks.is_none() && args.nodes.len() == 1;
+        volume_loss::confirm(ui, api, name, args.yes || is_unattended).await?;
     }
 
     let is_awaited = |node: &&Node| names.contains(&node.name) && node.state == NodeState::Draining;
@@ -66,27 +81,71 @@ pub(crate) async fn remove(
     }
 
     let routes = routes_for_reminder(api).await;
-    let mut removed = vec![];
-    for name in &names {
-        let node = api.remove_node(name, RemoveQuery { force: args.force }).await?;
-        let connection = invocation.connection().forget(&node.node);
-        if !ui.json || args.nodes.len() == 1 {
-            tell_removed(ui, &node, &routes, "is removed from the cluster")?;
-        }
-        if let Some((context, url)) = connection {
-            ui.say(&format!("the context `{context}` now connects to {url}"))?;
+    let (mut removed, mut connection) = (vec![], None);
+    for (done, name) in names.iter().enumerate() {
+        let node = api.remove_node(name, RemoveQuery { force: args.force }).await;
+        let node = node.map_err(|error| after_some(error.into(), &names[..done]))?;
+        connection = invocation.connection().forget(&node.node).or(connection);
+        if !ui.json && done + 1 < names.len() {
+            ui.say(&format!("{name} is removed from the cluster"))?;
         }
         removed.push(node);
     }
-    if ui.json && args.nodes.len() > 1 { ui.answer(&removed, |_, _| String::new()) } else { Ok(()) }
+    match removed.last().filter(|_| !ui.json || args.nodes.len() == 1) {
+        Some(last) => {
+            tell_removed(ui, &with_knowledge_of(last, &removed), &routes, "is removed from the cluster")?;
+        }
+        None => ui.answer(&removed, |_, _| String::new())?,
+    }
+    connection
+        .map_or(Ok(()), |(context, url)| ui.say(&format!("the context `{context}` now connects to {url}")))
+}
+
+/// The server refuses each node only when its turn comes.
+async fn check_empty(api: &Api, nodes: &[&Node], names: &[NodeName]) -> Result<(), CliError> {
+    let busy = nodes.iter().find(|node| node.allocs > 0 && node.state != NodeState::Down);
+    let message = match (busy, images::lost_with(&images::list(api).await?, names)) {
+        (Some(node), _) => format!("{} isn't empty", node.name),
+        (None, Some(image)) => format!("only these nodes have an image of {}", image.image.repository),
+        (None, None) => return Ok(()),
+    };
+    let hint = format!("no node was removed; `mill drain {}` moves everything elsewhere", joined(names));
+    Err(ClientError::Refused(Box::new(ApiError::new(Code::Conflict, message).hint(hint))).into())
+}
+
+fn after_some(error: CliError, removed: &[NodeName]) -> CliError {
+    if removed.is_empty() {
+        return error;
+    }
+    let rest = error.hint.iter().map(|hint| format!("; {hint}")).collect::<String>();
+    CliError { hint: Some(format!("already removed: {}{rest}", joined(removed))), ..error }
+}
+
+fn joined(names: &[NodeName]) -> String {
+    names.iter().map(NodeName::as_str).collect::<Vec<_>>().join(" ")
+}
+
+/// Adds the secrets that the other nodes have used.
+fn with_knowledge_of(last: &RemovedNode, all: &[RemovedNode]) -> RemovedNode {
+    let mut last = last.clone();
+    if let Some(knows) = &mut last.knows {
+        let known = || all.iter().filter_map(|node| node.knows.as_ref());
+        let used: BTreeSet<_> = known().flat_map(|it| &it.used).collect();
+        knows.used = used.into_iter().cloned().collect();
+        knows.tokens_until = known().filter_map(|it| it.tokens_until).min();
+    }
+    last
 }
 
 /// Nodes that are down go first, while the others still give a quorum. The one that answers goes last.
 async fn in_order(api: &Api, mut nodes: Vec<&Node>) -> Vec<NodeName> {
-    let here = api.daemon().await.ok().map(|daemon| daemon.node);
-    nodes.sort_unstable_by_key(|node| {
-        (here.as_ref() == Some(&node.name), node.state != NodeState::Down, node.id)
-    });
+    let mut here = None;
+    for node in &nodes {
+        if api.member(node.id).await.is_ok_and(|member| member.running_since.is_some()) {
+            here = Some(node.id);
+        }
+    }
+    nodes.sort_unstable_by_key(|node| (here == Some(node.id), node.state != NodeState::Down, node.id));
     nodes.into_iter().map(|node| node.name.clone()).collect()
 }
 

@@ -8,7 +8,6 @@ use mill_model::{NodeName, Timestamp};
 use crate::error::CliError;
 use crate::ui::{Ui, age};
 
-/// Asks only on a terminal, so that scripts need no flag.
 pub(super) async fn confirm(ui: &mut Ui<'_>, api: &Api, node: &NodeName, yes: bool) -> Result<(), CliError> {
     let mut lost = api.volumes().await?;
     lost.retain(|it| it.node == *node && !it.node_removed && !it.deleted && it.cloud.is_none());
@@ -59,7 +58,7 @@ fn ask(
         "Their data stays on its disk. After the removal, their services can't start until the machine joins again \
          or you restore or reset the volumes.",
     )?;
-    ui.confirm(&format!("Remove {node} from the cluster?"), yes || ui.asks.is_none())
+    ui.confirm(&format!("Remove {node} from the cluster?"), yes)
 }
 
 fn last_backup(volume: &Volume) -> Option<Timestamp> {
@@ -75,7 +74,7 @@ mod tests {
     use crate::fixtures::{self, Screen};
 
     #[test]
-    fn removal_names_the_last_backups_and_asks_only_on_a_terminal() {
+    fn removal_names_the_last_backups_and_asks() {
         let volume = |name: &str, backup| Volume {
             name: name.parse().unwrap(),
             backup,
@@ -97,7 +96,7 @@ mod tests {
             shop/cache (no backup found)\n";
 
         for (answer, yes, proceeds) in [
-            (None, false, true),
+            (None, false, false),
             (Some("\n"), false, false),
             (Some("y\n"), false, true),
             (Some("\n"), true, true),
