@@ -24,6 +24,11 @@ const AVAILABILITY: Advice = Advice::mend(
     "bring back or replace the nodes that are down; `mill status --availability` lists each cause with its remedy",
 );
 
+const PLACEMENT: Advice = Advice::mend(
+    "a service with `beside` keeps running on its old node, because it doesn't fit on the other service's new one",
+    "`mill why SERVICE` names the obstacle; it follows as soon as that is gone",
+);
+
 const IMAGE_UPDATE: Advice = Advice::mend(
     "the service's tag has moved to another image, and the service keeps the earlier one",
     "to deploy it now, run `mill up --pull always` in the project's directory",
@@ -179,6 +184,8 @@ pub enum Alarm {
     Mirror,
     /// The distance to a mirror slows its commits.
     MirrorFar,
+    /// A replica can't follow the service that it must run beside.
+    Placement,
     /// A project is between Docker and Mill, and may be offline.
     AdoptionUnfinished,
     /// The tag of a service with `auto-update` has a newer image, which isn't deployed.
@@ -193,7 +200,7 @@ pub enum Alarm {
     Reboot,
 }
 
-mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, StoreBackup, BackupShrunk, BackupsStopped, Store, StoreDirectory, Verification, BackupStart, Apart, Runtime, VolumeFull, VolumeCritical, VolumeMissing, VolumeDamaged, VolumeSetAside, VolumeWaits, VolumeStuck, Standby, VolumeUnconfirmed, VolumeDiverged, FileServer, Sealed, DiskFilling, DiskFull, PasswordExpires, ClockSet, Notification, Shipping, PublicDatabase, ContainerPaths, NetworkOverlap, TokenExpires, CaExpires, AppArmor, JobStuck, DockerTwin, Mirror, MirrorFar, Availability, Domain, Restored, AdoptionUnfinished, ImageUpdate, ImageCheck, Crashes, Exhaustion, Reboot);
+mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, StoreBackup, BackupShrunk, BackupsStopped, Store, StoreDirectory, Verification, BackupStart, Apart, Runtime, VolumeFull, VolumeCritical, VolumeMissing, VolumeDamaged, VolumeSetAside, VolumeWaits, VolumeStuck, Standby, VolumeUnconfirmed, VolumeDiverged, FileServer, Sealed, DiskFilling, DiskFull, PasswordExpires, ClockSet, Notification, Shipping, PublicDatabase, ContainerPaths, NetworkOverlap, TokenExpires, CaExpires, AppArmor, JobStuck, DockerTwin, Mirror, MirrorFar, Placement, Availability, Domain, Restored, AdoptionUnfinished, ImageUpdate, ImageCheck, Crashes, Exhaustion, Reboot);
 
 impl Alarm {
     pub const fn as_str(self) -> &'static str {
@@ -242,6 +249,7 @@ impl Alarm {
             Self::Availability => "high availability is lost",
             Self::Mirror => "a mirror isn't ready",
             Self::MirrorFar => "a distant mirror slows commits",
+            Self::Placement => "a placement rule is broken",
             Self::ImageUpdate => "a newer image is available",
             Self::ImageCheck => "an image can't be checked for updates",
             Self::Reboot => "a node needs a reboot for its updates",
@@ -298,6 +306,7 @@ impl Alarm {
             Self::Availability => "availability",
             Self::Mirror => "mirror",
             Self::MirrorFar => "mirror_far",
+            Self::Placement => "placement",
             Self::ImageUpdate => "image_update",
             Self::ImageCheck => "image_check",
             Self::Reboot => "reboot",
@@ -389,6 +398,7 @@ impl Alarm {
             Self::Availability => AVAILABILITY,
             Self::Mirror => crate::mirrors::MIRROR_STUCK,
             Self::MirrorFar => crate::mirrors::MIRROR_FAR,
+            Self::Placement => PLACEMENT,
             Self::ImageUpdate => IMAGE_UPDATE,
             Self::ImageCheck => IMAGE_CHECK,
             Self::Reboot => crate::nodes::REBOOT_NEEDED,

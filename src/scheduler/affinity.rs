@@ -5,6 +5,7 @@
 //! - **Data claims its node, and so does its second copy.** A database has no replica during its update, or before its failover.
 //!   A rival that took the node then would keep it from starting.
 //! - **Only a replica keeps a service from its own data.** Two claims on one node would otherwise stop both services.
+//! - **A replica leaves its rival the last nodes that it needs**, if it fits elsewhere. Nothing would move it away later.
 //! - **A start-first update may exceed `max-per-node`** with the replicas that it replaces. It couldn't begin otherwise.
 
 use std::collections::BTreeMap;
@@ -12,6 +13,7 @@ use std::collections::BTreeMap;
 use mill_model::spec::{Place, apart_from, companions};
 use mill_model::{ProjectName, WorkloadName};
 
+use crate::filter::never;
 use crate::node_mismatch::NodeMismatch;
 use crate::request::{NodeView, Request};
 
@@ -22,6 +24,14 @@ pub struct Member<'a> {
     /// `None` for a task. It obeys its own rules, but no rule counts it.
     pub service: Option<&'a WorkloadName>,
     pub stops_first: bool,
+}
+
+/// A service that must stay apart from the one that is placed.
+#[derive(Debug, Clone, Copy)]
+pub struct Rival<'a> {
+    pub request: Request<'a>,
+    /// The nodes that it needs, for its replicas and for a failover.
+    pub nodes: usize,
 }
 
 /// The services on one node, by project. Projects without such rules have no entry, and cost nothing.
@@ -134,6 +144,27 @@ pub(crate) fn conflict(node: &NodeView<'_>, request: &Request<'_>, staying: u32)
     is_full.then_some(NodeMismatch::MaxPerNode { max })
 }
 
+/// Returns the positions of the nodes that rivals need. `is_taken` is true for those on which the service stays.
+pub(crate) fn kept_for(
+    rivals: &[Rival<'_>],
+    nodes: &[NodeView<'_>],
+    is_taken: impl Fn(usize) -> bool,
+) -> Vec<usize> {
+    let mut kept = vec![];
+    for Rival { request, nodes: needed } in rivals {
+        let Some(member) = request.member else { continue };
+        let (held, others): (Vec<usize>, Vec<usize>) =
+            (0..nodes.len()).filter(|at| never(&nodes[*at], request).is_none()).partition(|at| {
+                nodes[*at].residents.of(member).iter().any(|it| Some(&it.service) == member.service)
+            });
+        let free: Vec<usize> = others.into_iter().filter(|at| !is_taken(*at)).collect();
+        if held.len() + free.len() <= *needed {
+            kept.extend(free);
+        }
+    }
+    kept
+}
+
 pub(crate) fn has_data_of_companion(node: &NodeView<'_>, request: &Request<'_>) -> bool {
     let mut residents = request.member.into_iter().flat_map(|member| node.residents.of(member));
     residents
@@ -148,7 +179,7 @@ pub(crate) fn has_follower(node: &NodeView<'_>, request: &Request<'_>) -> bool {
 }
 
 /// A service that stays apart from itself has one replica on a node.
-fn max_per_node(service: &WorkloadName, place: &[Place]) -> Option<u32> {
+pub fn max_per_node(service: &WorkloadName, place: &[Place]) -> Option<u32> {
     let limits = place.iter().filter_map(|rule| match rule {
         Place::MaxPerNode { replicas } => Some(*replicas),
         Place::ApartFrom { service: other } if other == service => Some(1),

@@ -11,7 +11,7 @@ pub mod rebalance;
 mod request;
 pub mod rollout;
 
-pub use affinity::{Member, Presence, Residents};
+pub use affinity::{Member, Presence, Residents, Rival, max_per_node};
 pub use filter::{NodeAttributes, excluded};
 pub use node_mismatch::{NodeMismatch, NodeUnavailable, Unplaceable};
 pub use place::CandidateNodes;

@@ -193,7 +193,7 @@ impl Unplaceable {
         self.misfits.values().find_map(|misfit| match misfit {
             NodeMismatch::MaxPerNode { .. } => Some("add a node, run fewer replicas, or raise the limit per node".to_owned()),
             NodeMismatch::Rival { name, .. } => Some(format!(
-                "add a node, or remove `apart-from`; if this service and {name} have their volumes on one node, `mill volume move` parts them"
+                "add a node, or write `apart-from` on {name}, whose update then leaves one free; `mill volume move` parts two volumes"
             )),
             NodeMismatch::NoCompanion { name } => Some(format!("start {name}, make room on its node, or remove `beside`")),
             NodeMismatch::Role { is_primary: true } => {

@@ -21,7 +21,7 @@ use mill_model::node::ZONE;
 use mill_model::spec::Place;
 use mill_model::{NodeId, PlacementPolicy, Resources, WorkloadName};
 
-use crate::affinity::{self, Member};
+use crate::affinity::{self, Member, Rival};
 use crate::filter::{never, shortage};
 use crate::node_mismatch::{NodeMismatch, NodeUnavailable, Unplaceable};
 use crate::request::{NodeView, Request};
@@ -46,6 +46,7 @@ pub struct CandidateNodes<'a> {
     failing: Vec<usize>,
     /// Positions of nodes that are chosen just before those, because the project's data or a follower can't be there.
     distant: Vec<usize>,
+    rivals: Vec<Rival<'a>>,
     /// Nodes that have the image. Among those with equally few replicas, they come first.
     with_image: BTreeSet<NodeId>,
     /// Room that is kept for these replicas, by position. It is no part of the node's free resources.
@@ -94,6 +95,7 @@ impl<'a> CandidateNodes<'a> {
             counts,
             failing: vec![],
             distant: vec![],
+            rivals: vec![],
             with_image: BTreeSet::new(),
             kept: None,
             policy,
@@ -176,6 +178,12 @@ impl<'a> CandidateNodes<'a> {
         self
     }
 
+    /// Chooses those nodes last without which these services couldn't run.
+    #[must_use]
+    pub fn with_rivals(self, rivals: Vec<Rival<'a>>) -> Self {
+        Self { rivals, ..self }
+    }
+
     /// Leaves out the nodes for which there is a reason.
     #[must_use]
     pub fn without(
@@ -231,9 +239,10 @@ impl<'a> CandidateNodes<'a> {
         let wanted = self.request.resources;
         let fits = self.open.iter().copied().filter(|at| self.fits(nodes, *at));
         let loads = fits.map(|at| (at, load(nodes[at].capacity, nodes[at].free.minus(wanted))));
+        let kept = self.kept_for_rivals(nodes);
         // The first of equals has the lowest id.
         let best = loads.min_by(|(a, low), (b, high)| {
-            let rank = |at| (self.failing.contains(at), self.distant.contains(at));
+            let rank = |at| (self.failing.contains(at), kept.contains(at), self.distant.contains(at));
             let lacks_image = |at: &usize| !self.with_image.contains(&nodes[*at].id);
             let lacks_follower = |at: &usize| !affinity::has_follower(&nodes[*at], &self.request);
             let by_load = match self.policy {
@@ -276,6 +285,10 @@ impl<'a> CandidateNodes<'a> {
         open.clone().find(|node| *node == old).or_else(|| open.next())
     }
 
+    fn kept_for_rivals(&self, nodes: &[NodeView<'_>]) -> Vec<usize> {
+        affinity::kept_for(&self.rivals, nodes, |at| self.counts[at] > 0)
+    }
+
     fn fits(&self, nodes: &[NodeView<'_>], at: usize) -> bool {
         nodes[at].has_room(&self.request) && self.conflict(nodes, at).is_none()
     }
@@ -309,7 +322,9 @@ impl<'a> CandidateNodes<'a> {
 
     /// Returns the nodes that have room for a replica, without those on which replicas keep failing.
     pub(crate) fn open_to(&self, nodes: &[NodeView<'_>]) -> impl Iterator<Item = usize> {
-        let fits = |at: &usize| self.fits(nodes, *at) && !self.failing.contains(at);
+        let kept = self.kept_for_rivals(nodes);
+        let fits =
+            move |at: &usize| self.fits(nodes, *at) && !self.failing.contains(at) && !kept.contains(at);
         self.open.iter().copied().filter(fits)
     }
 
@@ -343,8 +358,12 @@ impl<'a> CandidateNodes<'a> {
     fn refusal(&self, nodes: &[NodeView<'_>]) -> Unplaceable {
         let misfit = |(at, node): (usize, &NodeView<'_>)| {
             let reason = self.closed.get(&at).cloned().or_else(|| never(node, &self.request));
-            let reason =
-                reason.or_else(|| self.conflict(nodes, at)).or_else(|| shortage(node, &self.request))?;
+            let reason = match reason {
+                // Its predecessor gives the volume up once the rules allow a successor.
+                None | Some(NodeMismatch::VolumeUsed { .. }) => self.conflict(nodes, at).or(reason),
+                reason => reason,
+            };
+            let reason = reason.or_else(|| shortage(node, &self.request))?;
             Some((node.name.clone(), reason))
         };
         Unplaceable { misfits: nodes.iter().enumerate().filter_map(misfit).collect() }

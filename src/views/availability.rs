@@ -161,10 +161,7 @@ fn describe(cluster: &Cluster, Loss { workload, node, obstacle }: &Loss) -> Fail
 }
 
 const fn outcome(obstacle: &Obstacle) -> FailureOutcome {
-    match obstacle {
-        Obstacle::Standby(_) | Obstacle::RunsOnce | Obstacle::NoQuorum => FailureOutcome::NeedsCommand,
-        _ => FailureOutcome::Stops,
-    }
+    if obstacle.needs_command() { FailureOutcome::NeedsCommand } else { FailureOutcome::Stops }
 }
 
 /// Returns the reason and the remedy. `there` names the place that fails.
@@ -184,12 +181,8 @@ fn explain(cluster: &Cluster, workload: &Workload, obstacle: &Obstacle, there: &
             "`mill volume list` shows its progress, and `mill status` any problem".to_owned(),
         ),
         Obstacle::NoDrbd => (
-            format!(
-                "the data of {service} needs a mirror, but that node or all others lack DRBD or device-mapper"
-            ),
-            format!(
-                "{INSTALL_DRBD}. Without a mirror, see `standby` for a copy that fails over by command"
-            ),
+            format!("the data of {service} needs a mirror, but that node or all others lack DRBD or device-mapper"),
+            format!("{INSTALL_DRBD}. Without a mirror, see `standby` for a copy that fails over by command"),
         ),
         Obstacle::SectorSize => (
             format!("the data of {service} needs a mirror, but no other node's disk has the same sector size"),
@@ -232,6 +225,7 @@ fn explain(cluster: &Cluster, workload: &Workload, obstacle: &Obstacle, there: &
             format!("the cloud volume {name} is only {there}"),
             "use a volume on the node's own disk, which `availability: multi-zone` mirrors".to_owned(),
         ),
+        Obstacle::Companion { name, .. } => (format!("{service} runs beside {name}"), format!("it follows once {name} runs again")),
         Obstacle::NoZones => ("the nodes aren't in different zones".to_owned(), zones::LABEL_NODES.to_owned()),
     }
 }

@@ -22,6 +22,7 @@ mod local_status;
 pub mod mirrors;
 pub mod missing_data;
 pub mod nodes;
+mod placement;
 pub mod plan;
 pub mod problems;
 pub mod production_paths;

@@ -113,6 +113,7 @@ pub fn of_cluster(view: &View<'_>, now: Timestamp) -> Vec<Warning> {
     all.extend(crate::image_updates::warnings(view.cluster));
     all.extend(crate::standbys::warnings(view, now));
     all.extend(crate::mirrors::warnings(view));
+    all.extend(crate::placement::warnings(view));
     all.extend(crate::availability::warnings(view));
     for [one, other] in view.pairs_apart() {
         let pair = format!("{one} and {other}");

@@ -2,7 +2,9 @@
 
 use mill_api::transfers::{self, Transfer, TransferKind, TransferQuery, TransferRequest};
 use mill_api::{ApiError, Code};
-use mill_control::leader::transfers::{VolumeGroup, choose_node, group_of, new_transfer, pass_over};
+use mill_control::leader::transfers::{
+    VolumeGroup, choose_node, follower_veto, group_of, new_transfer, pass_over,
+};
 use mill_control::leader::{DownNodes, coming_spec};
 use mill_fsm::transfer::{self as stored, TransferKind as Kind, TransferStep};
 use mill_fsm::volume::Volume;
@@ -349,9 +351,14 @@ fn target(
             let is_granted =
                 |node| cluster.nodes.get(&node).is_some_and(|it| call.caller.grant.allows_node(&it.labels));
             let veto = |node| {
-                pass_over(Some(node) == home || asked.is_some_and(|asked| asked != node)).or_else(|| {
-                    (!is_granted(node)).then(|| "lacks a label that the token requires".to_owned())
-                })
+                pass_over(Some(node) == home || asked.is_some_and(|asked| asked != node))
+                    .or_else(|| {
+                        (!is_granted(node)).then(|| "lacks a label that the token requires".to_owned())
+                    })
+                    .or_else(|| {
+                        follower_veto(cluster, (&id.project, volumes), node)
+                            .filter(|_| matches!(kind, Kind::Move { .. }))
+                    })
             };
             let preferred =
                 earlier_nodes(cluster, id).filter(|_| matches!(kind, Kind::Restore { .. } | Kind::Import));

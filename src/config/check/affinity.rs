@@ -1,4 +1,4 @@
-//! `beside` and `apart-from` name services of the file, and only those that can obey.
+//! `beside` and `apart-from` join only services that can obey. A partial deploy may leave the other one out, so the server checks the names.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use mill_model::spec::Place;
 
 use crate::code::Code;
 use crate::draft::{Project, Workload};
-use crate::raw_diagnostic::{DiagnosticSink, RawDiagnostic, did_you_mean};
+use crate::raw_diagnostic::{DiagnosticSink, RawDiagnostic};
 use crate::span::Spanned;
 
 type Services<'a> = BTreeMap<&'a WorkloadName, &'a Workload>;
@@ -19,34 +19,12 @@ pub(super) fn check(project: &Project, out: &mut DiagnosticSink) {
     for workload in &project.workloads {
         for rule in &workload.place {
             let Some(name) = rule.value.other_service() else { continue };
-            match services.get(name) {
-                Some(other) => {
-                    if let Some(finding) = check_pair(workload, rule, (name, other)) {
-                        out.error(finding);
-                    }
-                }
-                None => report_unknown(rule, name, &services, out),
+            if let Some(finding) =
+                services.get(name).and_then(|other| check_pair(workload, rule, (name, other)))
+            {
+                out.error(finding);
             }
         }
-    }
-}
-
-/// A rival that isn't deployed, such as one of another profile, breaks no rule.
-fn report_unknown(
-    rule: &Spanned<Place>,
-    name: &WorkloadName,
-    services: &Services<'_>,
-    out: &mut DiagnosticSink,
-) {
-    let similar = did_you_mean(name.as_str(), services.keys().map(|name| name.as_str()));
-    let finding =
-        RawDiagnostic::new(Code::UnknownDependency, rule.span, format!("there is no service `{name}`"))
-            .hint("name a service of this project")
-            .maybe_hint(similar);
-    if matches!(rule.value, Place::Beside { .. }) {
-        out.error(finding);
-    } else {
-        out.warning(finding.because("`apart-from` has no effect until it is deployed"));
     }
 }
 
@@ -68,7 +46,9 @@ fn check_pair(
         );
     }
     if is_per_node(own) || is_per_node(other) && !is_beside {
-        let finding = finding("this rule can't apply to a service that runs on every node");
+        let everywhere = if is_per_node(own) { "this service".to_owned() } else { format!("`{name}`") };
+        let finding =
+            finding("no node can be chosen by this rule").because(format!("{everywhere} runs on every node"));
         return Some(finding.hint("give the nodes a label, and place the services by it"));
     }
     if !is_beside {
@@ -77,6 +57,7 @@ fn check_pair(
     if own.place.iter().any(|it| it.value == Place::ApartFrom { service: name.clone() }) {
         return Some(
             finding(&format!("it can't be both beside `{name}` and apart from it"))
+                .because("no node meets both rules")
                 .hint("remove one of the rules"),
         );
     }

@@ -5,26 +5,36 @@
 use std::collections::BTreeSet;
 
 use mill_fsm::{Alloc, Cluster, Project, StepState};
-use mill_model::spec::{Place, companions};
+use mill_model::spec::{Place, apart_from, companions};
 use mill_model::{NodeId, Phase, ProjectName, ProjectSpec, ServiceSpec, VolumeId, Workload, WorkloadName};
-use mill_scheduler::{NodeView, Presence, Request};
+use mill_scheduler::{NodeView, Presence, Request, Rival, max_per_node};
+
+use super::DownNodes;
 
 pub(super) fn track_all(cluster: &Cluster, nodes: &mut [NodeView<'_>]) {
     let deploys = cluster.active_deploys();
     for project in cluster.projects.values().filter(|it| !deploys.contains_key(&it.name) && has_rules(it)) {
-        track_data(cluster, nodes, &project.name, &[]);
-        add_replicas(cluster, nodes, &project.name);
+        track_present(cluster, nodes, &project.name);
     }
-    for deploy in deploys.values() {
-        track_deploy(cluster, nodes, &deploy.target);
+    for deploy in deploys.values().filter(|deploy| needs_tracking(cluster, &deploy.target)) {
+        if deploy.steps.values().any(|step| step.state == StepState::RollingBack) {
+            track_present(cluster, nodes, &deploy.project);
+        } else {
+            track_deploy(cluster, nodes, &deploy.target);
+        }
     }
+}
+
+fn track_present(cluster: &Cluster, nodes: &mut [NodeView<'_>], project: &ProjectName) {
+    track_data(cluster, nodes, project, &[]);
+    add_replicas(cluster, nodes, project, None);
 }
 
 /// Tracks a project anew, while a deploy changes it or is planned.
 pub(super) fn track_deploy(cluster: &Cluster, nodes: &mut [NodeView<'_>], target: &ProjectSpec) {
     if needs_tracking(cluster, target) {
         track_data(cluster, nodes, &target.name, &target.services);
-        add_replicas(cluster, nodes, &target.name);
+        add_replicas(cluster, nodes, &target.name, Some(target));
     }
 }
 
@@ -60,13 +70,24 @@ fn track_data(cluster: &Cluster, nodes: &mut [NodeView<'_>], project: &ProjectNa
     }
 }
 
-fn add_replicas(cluster: &Cluster, nodes: &mut [NodeView<'_>], project: &ProjectName) {
+/// A rule that the `coming` config drops binds no other service.
+fn add_replicas(
+    cluster: &Cluster,
+    nodes: &mut [NodeView<'_>],
+    project: &ProjectName,
+    coming: Option<&ProjectSpec>,
+) {
     let workloads = cluster.workloads_with_allocs().filter(|workload| workload.project == *project);
     for alloc in workloads.flat_map(|it| cluster.allocs_of(it)).filter(|it| it.is_live() && !it.is_task) {
         let view = nodes.iter_mut().find(|view| view.id == alloc.node);
         let presence = if is_staying(alloc) { Presence::Replica } else { Presence::LeavingReplica };
+        let name = &alloc.workload.name;
+        let stays = |rule: &&Place| {
+            coming.is_none_or(|it| it.service(name).is_some_and(|it| it.place.contains(rule)))
+        };
+        let rules: Vec<Place> = rules_of(cluster, alloc).iter().filter(stays).cloned().collect();
         if let Some(view) = view {
-            view.residents.add(project, &alloc.workload.name, presence, rules_of(cluster, alloc));
+            view.residents.add(project, name, presence, &rules);
         }
     }
 }
@@ -122,9 +143,9 @@ pub(super) fn is_parted(cluster: &Cluster, alloc: &Alloc) -> bool {
     })
 }
 
-/// Returns true if a replica's node has the data of a service that it must run beside.
-pub(super) fn is_beside_data(cluster: &Cluster, alloc: &Alloc) -> bool {
-    companions_of(cluster, alloc).any(|companion| data_nodes(cluster, &companion).contains(&alloc.node))
+/// Finds a service that a replica must run beside, and whose data is on its node.
+pub(super) fn companion_with_data(cluster: &Cluster, alloc: &Alloc) -> Option<Workload> {
+    companions_of(cluster, alloc).find(|companion| data_nodes(cluster, companion).contains(&alloc.node))
 }
 
 fn companions_of<'a>(cluster: &'a Cluster, alloc: &'a Alloc) -> impl Iterator<Item = Workload> {
@@ -146,13 +167,82 @@ fn is_staying(alloc: &Alloc) -> bool {
     alloc.is_wanted() && !alloc.is_task && alloc.status.phase != Phase::Lost
 }
 
-/// As [`followers`], in the config that the project has or is getting.
+/// Lists the services of the config that a project has or is getting.
+pub(super) fn services_of<'a>(
+    cluster: &'a Cluster,
+    project: &ProjectName,
+) -> impl Iterator<Item = &'a ServiceSpec> + use<'a> {
+    let deploy = cluster.active_deploy(project);
+    let present = cluster.projects.get(project).filter(|_| deploy.is_none());
+    let present = present.into_iter().flat_map(|it| it.services.values()).map(|it| &*it.spec);
+    deploy.into_iter().flat_map(|deploy| &deploy.target.services).chain(present)
+}
+
 pub(super) fn followers_in<'a>(cluster: &'a Cluster, service: &Workload) -> Vec<Request<'a>> {
-    match (cluster.active_deploy(&service.project), cluster.projects.get(&service.project)) {
-        (Some(deploy), _) => followers(deploy.target.services.iter(), &service.name),
-        (None, Some(project)) => followers(project.services.values().map(|it| &*it.spec), &service.name),
-        (None, None) => vec![],
+    followers(services_of(cluster, &service.project), &service.name)
+}
+
+/// Lists the services that must stay apart from one. A stopped one counts, because it may be started again.
+pub(super) fn rivals<'a>(
+    services: impl Iterator<Item = &'a ServiceSpec>,
+    project: &'a ProjectName,
+    own: &ServiceSpec,
+) -> Vec<Rival<'a>> {
+    let rival = |other: &'a ServiceSpec| {
+        let for_replicas =
+            max_per_node(&other.name, &other.place).map_or(1, |max| other.replicas.div_ceil(max.max(1)));
+        let for_failover = other.requires_high_availability() || !other.standbys.is_empty();
+        let nodes = (for_replicas as usize).max(1 + usize::from(for_failover));
+        Rival { request: Request::for_service(project, other, None), nodes }
+    };
+    services.filter(|other| are_rivals(own, other)).map(rival).collect()
+}
+
+fn are_rivals(first: &ServiceSpec, second: &ServiceSpec) -> bool {
+    let avoids =
+        |one: &ServiceSpec, other: &ServiceSpec| apart_from(&one.place).any(|name| *name == other.name);
+    first.name != second.name && (avoids(first, second) || avoids(second, first))
+}
+
+/// Returns true if a node has the data of a service's rival. A copy there is of no use.
+pub(super) fn has_rival_data(
+    cluster: &Cluster,
+    project: &ProjectName,
+    own: &ServiceSpec,
+    node: NodeId,
+) -> bool {
+    let rivals = services_of(cluster, project).filter(|other| are_rivals(own, other));
+    let mut ids = rivals.flat_map(|rival| volumes_of(cluster, project, rival));
+    ids.any(|id| cluster.volumes.get(&id).is_some_and(|volume| volume.node == node))
+}
+
+/// Lists the services that one runs beside, directly or through others.
+pub(super) fn all_companions<'a>(
+    find: impl Fn(&WorkloadName) -> Option<&'a ServiceSpec>,
+    spec: &'a ServiceSpec,
+) -> Vec<&'a ServiceSpec> {
+    let (mut open, mut all) = (vec![spec], Vec::<&ServiceSpec>::new());
+    while let Some(next) = open.pop() {
+        for companion in companions(&next.place).filter_map(&find) {
+            if all.iter().all(|known| known.name != companion.name) {
+                all.push(companion);
+                open.push(companion);
+            }
+        }
     }
+    all
+}
+
+/// Lists the replicas that can't follow the service that they must run beside.
+pub fn left_behind<'a>(cluster: &'a Cluster, down: &DownNodes) -> Vec<&'a Alloc> {
+    let mut parted: Vec<&Alloc> = cluster.allocs.values().map(AsRef::as_ref).collect();
+    parted.retain(|alloc| {
+        is_staying(alloc)
+            && is_parted(cluster, alloc)
+            && cluster.active_deploy(&alloc.workload.project).is_none()
+            && super::explain(cluster, down, &alloc.workload).is_some()
+    });
+    parted
 }
 
 /// Returns a request for each replica that a node gets together with one of a service.

@@ -5,6 +5,7 @@
 
 mod mirrors;
 pub mod requirements;
+mod ties;
 mod zones;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use mill_fsm::mirror::mirrored_by;
 use mill_fsm::{Cluster, Step};
 use mill_model::names::VolumeName;
-use mill_model::spec::{UpdateOrder, companions, is_disposable, pinned_node};
+use mill_model::spec::companions;
 use mill_model::{
     ImageRef, NodeId, Phase, ProjectName, ProjectSpec, Resources, ServiceSpec, TaskSpec, VolumeId, Workload,
     WorkloadName,
@@ -21,7 +22,6 @@ use mill_scheduler::{CandidateNodes, NodeView, Presence, Request, Unplaceable};
 
 pub use self::zones::ZoneLoss;
 use super::forecast::forecast;
-use super::lost_replicas::is_interchangeable;
 use super::node_views::{give_back, views_without};
 use super::placement::{DownNodes, host_port_clash, replicas};
 use super::transfers::group_of;
@@ -74,6 +74,21 @@ pub enum Obstacle {
     CloudVolume(VolumeName),
     /// The nodes have fewer than two zones.
     NoZones,
+    /// The service runs beside one that has an obstacle.
+    Companion {
+        name: WorkloadName,
+        needs_command: bool,
+    },
+}
+
+impl Obstacle {
+    /// Returns true if a person can remove it after the failure, without a repair.
+    pub const fn needs_command(&self) -> bool {
+        matches!(
+            self,
+            Self::Standby(_) | Self::RunsOnce | Self::NoQuorum | Self::Companion { needs_command: true, .. }
+        )
+    }
 }
 
 /// The nodes of all replicas, now or after a deploy.
@@ -158,7 +173,7 @@ impl<'a> Layout<'a> {
                 let new = forecasts.get(&spec.name).into_iter().flat_map(|forecast| &forecast.placed);
                 let new = new.flat_map(|(node, count)| (0..*count).map(|_| *node));
                 let most = if spec.per_node { usize::MAX } else { to.replicas as usize };
-                replicas(cluster, &workload, to.version).chain(new).take(most).collect::<Vec<_>>()
+                new.chain(replicas(cluster, &workload, to.version)).take(most).collect::<Vec<_>>()
             });
             for node in nodes.iter().flatten() {
                 if let Some(view) = self.nodes.iter_mut().find(|view| view.id == *node) {
@@ -219,12 +234,9 @@ impl<'a> Layout<'a> {
         let mut views = self.nodes.clone();
         views.retain(|view| !failed.contains(&view.id));
 
-        // A mirror takes over after the other replicas were replaced. Those that run beside a service come after it.
         let mut owners: Vec<_> = self.owners().collect();
-        owners.sort_by_key(|(project, placed, _)| {
-            (self.companion_depth(project, placed.spec), self.has_mirrored_volume(project, placed.spec))
-        });
-        let mut losses = vec![];
+        owners.sort_by_key(|(project, placed, _)| self.turn(project, placed.spec));
+        let mut losses: Vec<(Workload, Obstacle)> = vec![];
         for (project, placed, nodes) in owners {
             let spec = placed.spec;
             let elsewhere: Vec<NodeId> =
@@ -236,6 +248,7 @@ impl<'a> Layout<'a> {
             if is_stopped && obstacles.is_empty() && self.loses_secondary(project, spec, failed) {
                 obstacles.push(Obstacle::MirrorInZone);
             }
+            obstacles.extend(stopped_companion(&losses, project, spec).filter(|_| is_stopped));
 
             if obstacles.is_empty() && missing > 0 && has_quorum {
                 let replaced = self.replace(project, placed, &elsewhere, &mut views);
@@ -245,8 +258,7 @@ impl<'a> Layout<'a> {
                 }
             }
             // Only a leader replaces replicas and changes DNS records.
-            let needs_leader = is_stopped
-                && obstacles.iter().all(|it| matches!(it, Obstacle::Standby(_) | Obstacle::RunsOnce))
+            let needs_leader = is_stopped && obstacles.iter().all(Obstacle::needs_command)
                 || spec.requires_high_availability()
                 || spec.routes.iter().any(|route| self.cluster.keeps_records_of(&route.host));
             if needs_leader && !has_quorum {
@@ -257,17 +269,11 @@ impl<'a> Layout<'a> {
         losses
     }
 
-    /// Returns the length of the longest chain of `beside` that begins at a service.
-    fn companion_depth(&self, project: &ProjectName, spec: &ServiceSpec) -> usize {
-        let all = self.projects.get(project).map_or(&[][..], Vec::as_slice);
-        let mut level: BTreeSet<&WorkloadName> = companions(&spec.place).collect();
-        let mut depth = 0;
-        while !level.is_empty() && depth < all.len() {
-            let services = all.iter().filter(|placed| level.contains(&placed.spec.name));
-            level = services.flat_map(|placed| companions(&placed.spec.place)).collect();
-            depth += 1;
-        }
-        depth
+    /// A lease or a mirror makes a service wait until the other replicas were replaced. Its followers come after it.
+    fn turn(&self, project: &ProjectName, spec: &'a ServiceSpec) -> (bool, usize) {
+        let leading = affinity::all_companions(|name| self.specs(project).find(|it| it.name == *name), spec);
+        let waits = |it: &ServiceSpec| it.stops_first() || self.has_mirrored_volume(project, it);
+        (waits(spec) || leading.iter().copied().any(waits), leading.len())
     }
 
     /// Reserves room for the replacements. Fails if there is none for the first.
@@ -299,6 +305,7 @@ impl<'a> Layout<'a> {
             .with_room(views, site.map(|site| (site.node, self.room_on(site.node, project, spec))))
             .with_sidecars(views, &needs)
             .with_followers(views, &affinity::followers(self.specs(project), &spec.name))
+            .with_rivals(affinity::rivals(self.specs(project), project, spec))
             .without(views, |node| host_port_clash(self.cluster, node, &spec.container));
 
         // The other nodes have their own replicas of such a service.
@@ -326,116 +333,6 @@ impl<'a> Layout<'a> {
         [owner].into_iter().chain(sidecars)
     }
 
-    /// Lists the things that keep a service on a node that is down.
-    fn ties(
-        &self,
-        project: &ProjectName,
-        owner: &'a ServiceSpec,
-        node: NodeId,
-        failed: &BTreeSet<NodeId>,
-    ) -> Vec<Obstacle> {
-        let services = || self.specs(project);
-        let mut ties = vec![];
-        let mut disposable = false;
-        for spec in self.with_sidecars(project, owner) {
-            let container = &spec.container;
-            if pinned_node(&spec.place).is_some() {
-                ties.extend(
-                    container.writable_mounts().map(|mount| Obstacle::Directory(mount.source.clone())),
-                );
-            }
-            for mount in container.persistent_volumes().filter(|mount| !mount.cloud) {
-                if self.is_mirrored(project, &mount.name) {
-                    ties.extend(self.mirror_obstacle(project, Some(&mount.name), node));
-                } else if is_disposable(services(), &mount.name) {
-                    disposable = true;
-                    ties.extend(self.set_up_task(project, &mount.name));
-                } else if self.has_standby(project, spec, &mount.name, failed) {
-                    ties.push(Obstacle::Standby(mount.name.clone()));
-                } else {
-                    ties.push(Obstacle::Volume { name: mount.name.clone(), path: mount.path.clone() });
-                }
-            }
-            // A standby copy includes the anonymous volumes of its service. One of several replicas starts without its own.
-            let is_copied = ties.iter().any(|tie| matches!(tie, Obstacle::Standby(_)));
-            if !is_copied && !owner.per_node && (owner.replicas <= 1 || disposable) {
-                let kept =
-                    container.options.anonymous_volumes.iter().filter(|it| !spec.is_disposable(&it.path));
-                ties.extend(
-                    kept.filter_map(|volume| self.anonymous_obstacle(project, spec, &volume.path, node)),
-                );
-            }
-        }
-        if disposable && ties.is_empty() {
-            ties.extend(self.kept_neighbour(project, owner));
-        }
-
-        // Taking a volume from a node also ends the replicas that use it there.
-        let all = || self.with_sidecars(project, owner);
-        let has_volume = |spec: &ServiceSpec| {
-            spec.container.persistent_volumes().next().is_some()
-                || spec.container.has_anonymous_volumes() && owner.replicas <= 1
-        };
-        let is_fenced = all().any(has_volume);
-        let runs_once =
-            owner.update.order == UpdateOrder::StopFirst || all().skip(1).any(ServiceSpec::stops_first);
-        let is_given_up = all().all(|spec| spec.container.options.lease)
-            || is_interchangeable(self.cluster, owner, owner.replicas) && all().count() == 1;
-        if ties.is_empty() && runs_once && !is_fenced && !is_given_up && !owner.per_node {
-            ties.push(Obstacle::RunsOnce);
-        }
-        ties
-    }
-
-    /// Finds a task that writes to a volume in a deploy. Mill never repeats one by itself, because it may also reset a database.
-    fn set_up_task(&self, project: &ProjectName, volume: &VolumeName) -> Option<Obstacle> {
-        let writes = |task: &&TaskSpec| {
-            task.schedule.is_none()
-                && task.on_deploy != Some(false)
-                && task.container.persistent_volumes().any(|it| it.name == *volume && !it.read_only)
-        };
-        let task = if self.planned == Some(project) {
-            self.planned_tasks.iter().find(writes)
-        } else {
-            self.cluster.projects.get(project)?.tasks.values().map(|task| &*task.spec).find(writes)
-        };
-        Some(Obstacle::SetUp { task: task?.name.clone(), volume: volume.clone() })
-    }
-
-    /// Finds a volume that isn't disposable, and that another service needs on the same node as this one's.
-    fn kept_neighbour(&self, project: &ProjectName, spec: &ServiceSpec) -> Option<Obstacle> {
-        let services = || self.specs(project);
-        let shares = |other: &&ServiceSpec| {
-            other
-                .container
-                .persistent_volumes()
-                .any(|it| spec.container.persistent_volumes().any(|own| own.name == it.name))
-        };
-        let mut mounts = services().filter(shares).flat_map(|other| other.container.persistent_volumes());
-        let kept = mounts.find(|mount| !is_disposable(services(), &mount.name))?;
-        Some(Obstacle::Volume { name: kept.name.clone(), path: kept.path.clone() })
-    }
-
-    fn has_standby(
-        &self,
-        project: &ProjectName,
-        user: &ServiceSpec,
-        name: &VolumeName,
-        failed: &BTreeSet<NodeId>,
-    ) -> bool {
-        if self.planned == Some(project) {
-            let mut all = self.specs(project);
-            return !user.standbys.is_empty()
-                || all.any(|it| {
-                    !it.standbys.is_empty() && it.container.persistent_volumes().any(|it| it.name == *name)
-                });
-        }
-        let standby = self.cluster.standby(&VolumeId::new(project, name));
-        standby.is_some_and(|it| {
-            it.synced.is_some() && !failed.contains(&it.node) && !self.down.contains(&it.node)
-        })
-    }
-
     fn missing_image(
         &self,
         project: &ProjectName,
@@ -456,4 +353,17 @@ impl<'a> Layout<'a> {
         };
         images.find(is_lost).cloned().map(Obstacle::Image)
     }
+}
+
+fn stopped_companion(
+    losses: &[(Workload, Obstacle)],
+    project: &ProjectName,
+    spec: &ServiceSpec,
+) -> Option<Obstacle> {
+    companions(&spec.place).find_map(|name| {
+        let its = || losses.iter().filter(|(it, _)| it.project == *project && it.name == *name);
+        its().next()?;
+        let needs_command = its().all(|(_, obstacle)| obstacle.needs_command());
+        Some(Obstacle::Companion { name: name.clone(), needs_command })
+    })
 }

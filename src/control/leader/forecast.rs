@@ -26,6 +26,12 @@ pub struct Forecast {
     pub unplaceable: Option<Unplaceable>,
 }
 
+impl Forecast {
+    fn has_left(&self, node: NodeId) -> bool {
+        !self.placed.is_empty() && !self.placed.contains_key(&node)
+    }
+}
+
 /// Forecasts the `steps` that lead to `target`, as [`Cluster::preview`] makes them.
 pub fn forecast<'a>(
     cluster: &Cluster,
@@ -41,11 +47,20 @@ pub fn forecast<'a>(
     for name in in_order(target) {
         let Some(step) = steps.get(&name).copied() else { continue };
         let workload = Workload { project: target.name.clone(), name: name.clone() };
-        let there: Vec<NodeId> = there(cluster, &workload, step).collect();
-        let Some(asked) = asked(&volumes, down, target, step, there.len()) else { continue };
+        let is_left = |node: &NodeId| {
+            target.companions_of(&name).any(|other| {
+                steps.get(other).is_some_and(|step| step.change == Change::Replace)
+                    && forecasts.get(other).is_some_and(|it: &Forecast| it.has_left(*node))
+            })
+        };
+        let (parted, there): (Vec<_>, Vec<_>) = there(cluster, &workload, step).partition(is_left);
+        let Some(asked) = asked(&volumes, down, target, step, (there.len(), parted.len())) else { continue };
+        let rivals =
+            target.service(&name).map(|it| affinity::rivals(target.services.iter(), &target.name, it));
         let sites = CandidateNodes::new(&nodes, asked.request, there)
             .with_policy(cluster.settings.placement)
             .with_followers(&nodes, &affinity::followers(target.services.iter(), &name))
+            .with_rivals(rivals.unwrap_or_default())
             .with_room(&nodes, volumes.mirror_room().on_primary(&workload));
         let mut sites = sites.with_sidecars(&nodes, &sidecar_requests(&volumes, target, &name));
         if volumes.can_join_data(&target.name, asked.container) {
@@ -156,12 +171,13 @@ fn there(cluster: &Cluster, workload: &Workload, step: &Step) -> impl Iterator<I
     step.to.into_iter().flat_map(move |to| replicas(cluster, workload, to.version))
 }
 
+/// `parted` replicas are replaced, because the service that they run beside goes to another node.
 fn asked<'a>(
     volumes: &VolumeSites<'a>,
     down: &DownNodes,
     target: &'a ProjectSpec,
     step: &Step,
-    there: usize,
+    (there, parted): (usize, usize),
 ) -> Option<ForecastInput<'a>> {
     let there = u32::try_from(there).unwrap_or(u32::MAX);
     if let Some(task) = target.tasks.iter().find(|task| task.name == step.name) {
@@ -185,7 +201,8 @@ fn asked<'a>(
     let replicas = match step.change {
         Change::Create | Change::Replace => wanted.saturating_sub(there),
         Change::Scale => wanted.saturating_sub(before.max(there)),
-        Change::Settings | Change::Remove | Change::Run | Change::Nothing => 0,
+        Change::Settings | Change::Nothing => u32::try_from(parted).unwrap_or(u32::MAX),
+        Change::Remove | Change::Run => 0,
     };
     let parallel = service.update.parallel;
     let order = if service.stops_first() { UpdateOrder::StopFirst } else { UpdateOrder::StartFirst };

@@ -23,7 +23,7 @@ use super::{Decision, DownNodes, LeaderInput, mirror_room};
 pub const LACKS_DRBD: &str = "its kernel lacks DRBD or device-mapper";
 
 /// Time for which a mirror waits for a secondary that is down or can't work. It covers a reboot. Another node needs a full copy.
-const REPLACE_AFTER: Duration = Duration::from_secs(3 * 60);
+pub(super) const REPLACE_AFTER: Duration = Duration::from_secs(3 * 60);
 
 /// Returns the time from which a mirror's secondary is replaced. `None` if it works, or isn't the secondary.
 pub(super) fn replacement_time(mirror: &Mirror, node: NodeId, idle: &DownNodes) -> Option<Timestamp> {

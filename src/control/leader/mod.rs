@@ -55,6 +55,7 @@ use mill_model::outage::Outages;
 use mill_model::{NodeId, Phase, ProjectName, ServiceSpec, Timestamp, Timings, Workload};
 use mill_scheduler::Unplaceable;
 
+pub use affinity::left_behind;
 pub use dependencies::awaited;
 pub use fetches::ahead;
 pub use forecast::{Forecast, forecast, in_order};

@@ -96,9 +96,18 @@ impl<'a> PlacementRequest<'a> {
             .or(volume)
             .or_else(|| sidecars.site(volumes));
         let Workload { project, name } = self.workload;
-        let request = match self.runnable {
-            Runnable::Service(spec) => Request::for_service(project, spec, volume),
-            Runnable::Task(spec) => Request::new(container, &spec.place, volume).within(project, None),
+        let (request, rivals) = match self.runnable {
+            Runnable::Service(spec) => (
+                Request::for_service(project, spec, volume),
+                affinity::rivals(affinity::services_of(cluster, project), project, spec),
+            ),
+            // A one-off container has the rules of its service, but is no replica of it.
+            Runnable::Task(spec) if spec.one_off.is_some() => {
+                (Request::new(container, &spec.place, volume), vec![])
+            }
+            Runnable::Task(spec) => {
+                (Request::new(container, &spec.place, volume).within(project, None), vec![])
+            }
         };
         let room = volumes.mirror_room().on_primary(self.workload).map(|(node, room)| {
             let taken = placed.iter().filter(|it| **it == node);
@@ -110,6 +119,7 @@ impl<'a> PlacementRequest<'a> {
             .with_policy(cluster.settings.placement)
             .with_sidecars(nodes, &sidecars.needs(volumes))
             .with_followers(nodes, &affinity::followers_in(cluster, self.workload))
+            .with_rivals(rivals)
             .without(nodes, |node| missing_owner(cluster, node, *self));
         let mut candidates = match volumes.missing_disks(project, container).count() {
             0 => candidates,
@@ -431,7 +441,7 @@ pub(super) fn drains_volumes(cluster: &Cluster, node: NodeId) -> bool {
 /// Returns true if the alloc is replaced by one on another node, because its node is being drained or the other one suits it
 /// better. One with a persistent volume goes when that is moved, and so does one that runs beside it.
 pub(super) fn leaves_node(cluster: &Cluster, alloc: &Alloc) -> bool {
-    let is_held = || has_data(cluster, alloc) || affinity::is_beside_data(cluster, alloc);
+    let is_held = || has_data(cluster, alloc) || affinity::companion_with_data(cluster, alloc).is_some();
     drains(cluster, alloc.node) && !is_held() || moves(cluster, alloc) || affinity::is_parted(cluster, alloc)
 }
 

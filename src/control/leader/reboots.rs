@@ -8,6 +8,7 @@ use mill_fsm::{Alloc, Cluster, Runnable};
 use mill_model::reboot::{RebootEffect, RebootImpact};
 use mill_model::{NodeId, VolumeId, Workload};
 
+use super::affinity;
 use super::desired_target;
 use super::mirrors::switch_target;
 use super::placement::{DownNodes, PlacementRequest, Placer, has_data};
@@ -28,14 +29,26 @@ pub fn forecast(cluster: &Cluster, down: &DownNodes, node: NodeId) -> Vec<Reboot
     };
     let mut outcomes = BTreeMap::new();
     let mut impacts = vec![];
-    for (workload, allocs) in &workloads {
+    // A replica that runs beside another service is placed after that.
+    let turn = |workload: &Workload| {
+        let find = |name: &_| affinity::services_of(cluster, &workload.project).find(|it| it.name == *name);
+        find(&workload.name).map_or(0, |spec| affinity::all_companions(find, spec).len())
+    };
+    let mut in_turn: Vec<_> = workloads.iter().collect();
+    in_turn.sort_unstable_by_key(|(workload, _)| (turn(workload), **workload));
+    for (workload, allocs) in in_turn {
         // A sidecar goes wherever its owner goes.
         let owner = allocs.iter().find_map(|alloc| cluster.allocs.get(alloc.network_of.as_ref()?));
+        let owner = owner.map(|owner| owner.workload.clone());
+        // So does a replica that runs beside a service's data.
+        let leading =
+            owner.or_else(|| allocs.iter().find_map(|alloc| affinity::companion_with_data(cluster, alloc)));
         let (leading, its_allocs) =
-            owner.and_then(|owner| workloads.get_key_value(&owner.workload)).unwrap_or((workload, allocs));
+            leading.and_then(|it| workloads.get_key_value(&it)).unwrap_or((workload, allocs));
         let (effect, staying) = *outcomes
             .entry(*leading)
             .or_insert_with(|| outcome((cluster, down), &mut placer, its_allocs, elsewhere(leading)));
+        let staying = if leading != workload && staying == its_allocs.len() { allocs.len() } else { staying };
         let count = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
         impacts.push(RebootImpact {
             workload: (*workload).clone(),

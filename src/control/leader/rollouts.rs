@@ -102,11 +102,21 @@ impl<'a> RolloutInput<'a> {
         };
         let waiting: Vec<AllocId> =
             self.cluster.allocs_of(self.workload).filter(waits).map(|alloc| alloc.id.clone()).collect();
-        if !waiting.is_empty() && placing.has_better(wanted) {
-            let room = placing.room_for(wanted, waiting.len());
-            self.moving.extend(waiting.into_iter().take(room));
+        if !waiting.is_empty() {
+            let room = if placing.has_better(wanted) { placing.room_for(wanted, waiting.len()) } else { 0 };
+            let successors = self.successors();
+            self.moving.extend(waiting.into_iter().take(room + successors));
         }
         self
+    }
+
+    /// Counts the replicas beyond the wanted number. One that has taken the last room must not be stopped as surplus.
+    fn successors(&self) -> usize {
+        let staying = self
+            .cluster
+            .allocs_of(self.workload)
+            .filter(|it| it.is_wanted() && !it.is_task && self.stays(it));
+        staying.count().saturating_sub(self.to.map_or(0, |target| target.replicas as usize))
     }
 
     /// Finds the replicas that keep failing on their nodes and have another to go to.
@@ -121,7 +131,7 @@ impl<'a> RolloutInput<'a> {
             alloc.is_wanted() && alloc.version == wanted.version && keeps_failing(alloc)
         };
         let failing: Vec<_> = self.cluster.allocs_of(self.workload).filter(fails).collect();
-        if failing.is_empty() || !placing.has_better(wanted) {
+        if failing.is_empty() || self.successors() == 0 && !placing.has_better(wanted) {
             return self;
         }
         let nodes = failing_nodes(self.cluster, self.workload, wanted.version).len();

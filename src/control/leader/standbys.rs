@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use mill_fsm::standby::{Standby, StandbyStep};
 use mill_fsm::{Cluster, DataCommand};
-use mill_model::{NodeId, NodeName, ProjectName, VolumeId};
+use mill_model::{NodeId, NodeName, ProjectName, ServiceSpec, VolumeId};
 
 use super::copy_sites::Purpose;
 use super::disks::is_away;
 use super::fetches::want;
 use super::placement::drains_volumes;
 use super::transfers::{VolumeGroup, choose_node, choose_node_for, group_of, ids_of, pass_over};
-use super::{Decision, DownNodes, LeaderInput};
+use super::{Decision, DownNodes, LeaderInput, affinity};
 
 /// Time for which a stale copy waits for its node to return. Another node needs a full copy, which a reboot isn't worth.
 const REPLACE_AFTER: Duration = Duration::from_secs(10 * 60);
@@ -102,12 +102,23 @@ impl StandbyRequest<'_> {
         }
     }
 
+    fn users<'a>(&self, cluster: &'a Cluster) -> impl Iterator<Item = &'a ServiceSpec> {
+        let services = affinity::services_of(cluster, self.project);
+        services.filter(|it| {
+            it.container.persistent_volumes().any(|mount| self.volumes.contains_key(&mount.name))
+        })
+    }
+
     fn suits(&self, facts: &LeaderInput<'_>, standby: &Standby) -> bool {
         let is_gone =
             facts.down.contains(&standby.node) && facts.now > standby.stale_at().after(REPLACE_AFTER);
+        let cluster = facts.cluster;
+        // If both nodes are drained, the copy protects the volume until that has moved.
+        let must_leave = drains_volumes(cluster, standby.node) && !drains_volumes(cluster, self.home);
+        let has_rival = |user| affinity::has_rival_data(cluster, self.project, user, standby.node);
         match self.named {
             Some(name) => facts.cluster.node_named(name).is_some_and(|node| node.facts.id == standby.node),
-            None => !is_gone && !drains_volumes(facts.cluster, standby.node),
+            None => !is_gone && !must_leave && !self.users(cluster).any(has_rival),
         }
     }
 }

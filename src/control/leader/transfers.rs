@@ -22,7 +22,7 @@ use mill_scheduler::{CandidateNodes, NodeView, Request, Unplaceable};
 
 use super::copy_sites::Purpose;
 use super::fetches::want;
-use super::mirrors::{replacement_time, switch_target};
+use super::mirrors::{REPLACE_AFTER, replacement_time, switch_target};
 use super::node_views::views_without;
 use super::placement::{DownNodes, coming_spec, drains_volumes};
 use super::{Decision, LeaderInput, MirrorRoom, affinity, disks, mirror_room};
@@ -143,6 +143,18 @@ fn followers_of<'a>(cluster: &'a Cluster, project: &ProjectName, volumes: &Volum
         .collect()
 }
 
+/// Returns a reason if a planned move to a node would leave a service behind that must run beside a user. A failover doesn't ask.
+pub fn follower_veto(
+    cluster: &Cluster,
+    (project, volumes): (&ProjectName, &VolumeGroup),
+    node: NodeId,
+) -> Option<String> {
+    let node = cluster.nodes.get(&node)?;
+    let followers = followers_of(cluster, project, volumes);
+    let is_excluded = followers.iter().any(|follower| !super::meets_constraints(node, follower.place));
+    is_excluded.then(|| "a service that runs `beside` the volume's user may not run there".to_owned())
+}
+
 fn has_room(node: &NodeView<'_>, requests: &[Request<'_>]) -> bool {
     let only = &mut [node.clone()];
     requests.iter().all(|request| CandidateNodes::new(only, *request, []).place(only).is_ok())
@@ -239,7 +251,9 @@ pub fn due_moves(cluster: &Cluster, down: &DownNodes, now: Timestamp, timings: &
         let to = match cluster.level >= TRANSFERS {
             _ if let Some(id) = missing => Err(format!("the data of {id} is missing")),
             true => choose_node(cluster, down, (project, &volumes), |node| {
-                pass_over(node == volume.node).or_else(|| failure(node))
+                pass_over(node == volume.node)
+                    .or_else(|| failure(node))
+                    .or_else(|| follower_veto(cluster, (project, &volumes), node))
             }),
             false => Err("volumes move once all nodes run this version of mill".to_owned()),
         };
@@ -271,6 +285,12 @@ fn next_step(
         // Nodes of version 0.1 begin such a move of a deleted volume.
         _ if transfer.volumes.is_empty() => Some(TransferStep::Fail("the volume is deleted".to_owned())),
         TransferState::Paused { .. } if is_away => Some(TransferStep::Resume),
+        TransferState::Copying | TransferState::Copied if let Some(at) = abandon_time(facts, transfer) => {
+            if facts.now < at {
+                decision.wake_at(at);
+            }
+            (facts.now >= at).then(|| TransferStep::Fail("the new node is down".to_owned()))
+        }
         TransferState::Copying if transfer.is_switch => {
             let mirror = transfer.volume_ids().find_map(|id| cluster.mirror_of(&id))?;
             match replacement_time(mirror, transfer.to, idle) {
@@ -301,6 +321,18 @@ fn next_step(
         }
         _ => None,
     }
+}
+
+/// Returns the time at which a drain stops waiting for a move's new node that is down, and chooses another.
+fn abandon_time(facts: &LeaderInput<'_>, transfer: &Transfer) -> Option<Timestamp> {
+    let is_for_drain = matches!(transfer.kind, TransferKind::Move { is_for_drain: true, .. });
+    if !is_for_drain || transfer.is_switch || !facts.down.contains(&transfer.to) {
+        return None;
+    }
+    let name = &facts.cluster.nodes.get(&transfer.to)?.facts.name;
+    let incident =
+        facts.cluster.timeline.incidents.iter().find(|it| it.node == *name && it.ended_at.is_none())?;
+    Some(incident.began_at.after(REPLACE_AFTER))
 }
 
 /// Has the new node fetch the images of the users. Returns true if it has them all.

@@ -125,7 +125,7 @@ fn explain_quorum(cluster: &Cluster) -> (String, String) {
     let zones: BTreeSet<_> = primaries.filter_map(|node| node.zone()).collect();
     let (reason, remedy) = if zones.len() < 3 {
         (
-            "with primaries in fewer than three zones, one zone has the majority of the voters, and the rest have no quorum without it",
+            "the other voters have no quorum: of two zones with primaries, one zone has the majority",
             "add a primary in a third zone; a small one is enough",
         )
     } else {

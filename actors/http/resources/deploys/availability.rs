@@ -9,8 +9,8 @@ use mill_api::{ApiError, Code};
 use mill_fsm::mirror::mirrored_by;
 use mill_fsm::{Cluster, DeployKind};
 use mill_model::availability::{Availability, FailureCause, ZoneCause};
-use mill_model::spec::{companions, is_disposable};
-use mill_model::{ProjectName, ProjectSpec, VolumeId};
+use mill_model::spec::is_disposable;
+use mill_model::{ProjectName, ProjectSpec, ServiceSpec, VolumeId};
 use mill_views::availability::{broken_by, broken_in_zones};
 use mill_views::plan::Notes;
 
@@ -32,7 +32,7 @@ pub(super) fn check(
             refuse_silent_drop(cluster, target)?;
             refuse_disposable_standby(target)?;
             refuse_mirrored_standby(target)?;
-            refuse_follower_with_data(target)?;
+            super::affinity::check(cluster, target)?;
         }
         DeployKind::Scale { .. } => {}
         _ => return Ok(Arc::clone(target)),
@@ -41,7 +41,8 @@ pub(super) fn check(
     let steps = cluster.preview(target, wanted.kind.clone(), &wanted.kept);
     let view = server.view(cluster);
     let of_nodes = broken_by(&view, target, &steps).into_iter();
-    refuse_broken(caller, target, "high", of_nodes.map(|(project, cause)| (project, describe(cause))))?;
+    let word = if target.services.iter().any(ServiceSpec::requires_zones) { "multi-zone" } else { "high" };
+    refuse_broken(caller, target, word, of_nodes.map(|(project, cause)| (project, describe(cause))))?;
     let of_zones = broken_in_zones(&view, target, &steps).into_iter().flat_map(|(project, verdict)| {
         verdict.causes.into_iter().map(move |cause| (project.clone(), describe_zone(cause)))
     });
@@ -86,6 +87,7 @@ pub(super) fn note(cluster: &Cluster, target: &ProjectSpec, notes: &mut Notes) {
     note_unused_disposables(target, notes);
     note_disposable_backups(cluster, target, notes);
     note_implied_leases(cluster, target, notes);
+    super::affinity::note(cluster, target, notes);
 }
 
 /// Warns of each volume with backups that a config makes disposable. Data that is worth a backup is rarely a cache.
@@ -203,23 +205,9 @@ fn describe_zone(ZoneCause { zones, reason, remedy, .. }: ZoneCause) -> Breach {
     Breach { cause, remedy }
 }
 
-/// Anonymous volumes may come from an image, so the file's own checks can't tell.
-fn refuse_follower_with_data(target: &ProjectSpec) -> Result<(), ApiError> {
-    for service in &target.services {
-        let volume = service.container.options.anonymous_volumes.first();
-        if let Some((companion, volume)) = companions(&service.place).next().zip(volume) {
-            let (name, path) = (&service.name, &volume.path);
-            return Err(ApiError::new(Code::Conflict, format!("{name} can't run beside {companion}"))
-                .because(format!("its anonymous volume at {path} stays on its node when {companion} moves"))
-                .hint(format!("mount a tmpfs at {path} if the data may be lost, or remove `beside`")));
-        }
-    }
-    Ok(())
-}
-
 /// The volumes of an image are known only now, so the file's own checks can't tell.
 fn note_unused_disposables(target: &ProjectSpec, notes: &mut Notes) {
-    for mill_model::ServiceSpec { name, container, disposable, .. } in &target.services {
+    for ServiceSpec { name, container, disposable, .. } in &target.services {
         let anonymous = container.options.anonymous_volumes.iter().map(|volume| &volume.path);
         let volumes: Vec<&String> =
             container.persistent_volumes().map(|it| &it.path).chain(anonymous).collect();

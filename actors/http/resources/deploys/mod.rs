@@ -1,6 +1,7 @@
 //! Checks, plans and begins deploys.
 
 mod abstract_sockets;
+mod affinity;
 mod anonymous_volumes;
 pub(super) mod apply;
 mod auto_updates;

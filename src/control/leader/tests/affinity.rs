@@ -77,6 +77,8 @@ fn follower_moves_with_its_companion_and_keeps_serving() {
     let first = *nodes(&world, "z").first().unwrap();
     assert_eq!(nodes(&world, "web"), [first].into());
     assert_eq!(stopped_by(&world, first), [""; 0]);
+    let impacts = crate::leader::reboots::forecast(&world.cluster, &world.down, NodeId(first));
+    assert!(impacts.iter().all(|it| it.effect == mill_model::reboot::RebootEffect::Moves), "{impacts:?}");
 
     assert_eq!(deploy(&mut world, vec![with(beside("z"), "web", 2), service("z", "z2", 1, &[])]), 2);
     assert_eq!(nodes(&world, "z"), [first].into(), "an update stays with the followers");
@@ -122,4 +124,59 @@ fn rebalancing_obeys_the_rules() {
     assert_eq!(nodes(&world, "web").len(), 2);
     assert!(nodes(&world, "web").is_disjoint(&nodes(&world, "a")));
     assert_eq!(nodes(&world, "b"), nodes(&world, "a"));
+}
+
+#[test]
+fn replicas_leave_a_node_for_their_rival_also_while_it_is_stopped() {
+    let mut world = three_nodes();
+    let services = |replicas| vec![service("api", "api", 4, &[]), with(apart("api"), "web", replicas)];
+    for replicas in [1, 0, 1] {
+        deploy(&mut world, services(replicas));
+        world.apply(Command::BeginRebalance { after_return: false }).unwrap();
+        world.settle("shop/web");
+        assert_eq!((nodes(&world, "api").len(), world.healthy("shop/web").len()), (2, replicas as usize));
+    }
+}
+
+#[test]
+fn rule_that_a_deploy_drops_is_no_obstacle() {
+    let mut world = World::new();
+    world.join(2, 1024, &[]);
+    let on = |node: &str, rules: &[Place], spec| ServiceSpec {
+        place: [&[Place::Node { name: node.parse().unwrap() }], rules].concat(),
+        ..spec
+    };
+    let (first, web) = (service("a", "a", 1, &["web"]), service("web", "web", 1, &[]));
+    deploy(&mut world, vec![on("node-1", &[apart("web")], first.clone()), on("node-2", &[], web.clone())]);
+    deploy(&mut world, vec![on("node-1", &[], first), on("node-1", &[], web)]);
+    assert_eq!(nodes(&world, "web"), [1].into());
+}
+
+#[test]
+fn follower_that_cannot_follow_is_forecast_and_reported() {
+    let mut world = three_nodes();
+    let mut follower = with(beside("z"), "web", 1);
+    follower.place.push(Place::NotNode { name: "node-2".parse().unwrap() });
+    let services =
+        |node: &str| vec![follower.clone(), with(Place::Node { name: node.parse().unwrap() }, "z", 1)];
+    deploy(&mut world, services("node-1"));
+
+    let target = project("shop", services("node-2"), vec![]);
+    let steps = world.cluster.preview(&target, DeployKind::Deploy, &[].into());
+    let forecasts = forecast(&world.cluster, &world.down, &target, &steps);
+    assert!(forecasts[&follower.name].unplaceable.is_some(), "{forecasts:?}");
+
+    assert_eq!(deploy(&mut world, services("node-2")), 1);
+    assert_eq!(left_behind(&world.cluster, &world.down).len(), 1);
+}
+
+#[test]
+fn successor_of_a_stranded_replica_may_take_the_last_node() {
+    let mut world = three_nodes();
+    deploy(&mut world, vec![with(Place::MaxPerNode { replicas: 1 }, "web", 2)]);
+    let stranded = NodeId(*nodes(&world, "web").first().unwrap());
+    world.unreached.insert(stranded);
+    world.without_runtime.insert(stranded);
+    world.settle("shop/web");
+    assert_eq!(nodes(&world, "web"), &BTreeSet::from([1, 2, 3]) - &[stranded.0].into());
 }
