@@ -8,7 +8,7 @@ use mill_control::members;
 use mill_control::prefetch::PrefetchTracker;
 use mill_fsm::{Admission, Command};
 use mill_model::node::{NodeFacts, NodeOffer};
-use mill_model::{AllocId, Labels, Millicores, Networks, NodeId, NodeName, Phase, Resources, Roles, Term};
+use mill_model::{AllocId, Millicores, Networks, NodeId, NodeName, Phase, Resources, Roles, Term};
 
 use super::raft::Proposer;
 use super::{Due, MailboxId, SimMessage};
@@ -72,6 +72,14 @@ impl World {
 
     /// Lets the other machines join, in the order of their numbers.
     fn admit_nodes(&mut self) -> SimResult {
+        let set = self.labels_of(FIRST);
+        let cluster = &self.daemon()?.raft.cluster;
+        if !set.is_empty()
+            && !cluster.was_removed(FIRST)
+            && cluster.nodes.get(&FIRST).is_none_or(|it| it.labels != set)
+        {
+            self.propose(Command::LabelNode { node: FIRST, set, unset: vec![] }, Proposer::Node)?;
+        }
         for node in self.nodes().into_iter().filter(|node| *node != FIRST) {
             let cluster = &self.daemon()?.raft.cluster;
             if cluster.nodes.contains_key(&node) || cluster.was_removed(node) {
@@ -79,7 +87,8 @@ impl World {
             }
             let Some(facts) = self.facts(node) else { return broken("the node has no name") };
             let key = [u8::try_from(node.0).unwrap_or_default(); 32];
-            let admission = Admission { key, facts, labels: Labels::new(), replaces: None, token: None };
+            let admission =
+                Admission { key, facts, labels: self.labels_of(node), replaces: None, token: None };
             self.propose(Command::AdmitNode(admission), Proposer::Node)?;
         }
         Ok(())

@@ -5,6 +5,7 @@ pub(crate) mod database;
 mod docker_lifecycle;
 pub(crate) mod drbd;
 mod keeper;
+pub(crate) mod placement;
 pub(crate) mod program;
 pub(crate) mod records;
 pub(crate) mod runtime;

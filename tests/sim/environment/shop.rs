@@ -26,6 +26,8 @@ pub(crate) const TIGHT_MEMORY: Bytes = Bytes(610 << 20);
 pub(crate) struct Shop {
     /// The version of all images.
     pub(crate) version: u64,
+    /// The requirement of `db`.
+    availability: Availability,
     /// The name of the stateless service. The leader replaces services in the order of their names.
     web: &'static str,
     pub(crate) web_replicas: u32,
@@ -39,8 +41,9 @@ pub(crate) struct Shop {
 }
 
 impl Shop {
-    pub(crate) fn draw(dice: &mut SeededRng) -> Self {
+    pub(crate) fn draw(dice: &mut SeededRng, zones: u64) -> Self {
         Self {
+            availability: if zones > 2 { Availability::MultiZone } else { Availability::High },
             version: 1,
             web: if dice.percent(70) { "app" } else { "web" },
             web_replicas: u32::try_from(dice.between(1, 3)).unwrap_or(1),
@@ -52,7 +55,7 @@ impl Shop {
     }
 
     pub(crate) fn spec(&self) -> Option<ProjectSpec> {
-        let mut db = self.stateful("db", 280, Availability::High)?;
+        let mut db = self.stateful("db", 280, self.availability)?;
         db.container.volumes.push(data_mount()?);
         for number in 0..self.extra_volumes {
             db.container.volumes.push(mount(&format!("extra-{number}"), Some(self.extra_size))?);

@@ -19,6 +19,7 @@ use mill_model::{
 use super::Kind;
 use super::docker_lifecycle::follows_docker;
 use super::keeper::has_secrets;
+use super::placement::{has_affinity, zones};
 use super::spawner::has_tasks;
 use crate::daemon::raft::Proposer;
 use crate::rng::SeededRng;
@@ -41,6 +42,8 @@ pub(crate) struct User {
     /// True if the user runs tasks.
     pub(super) tasks: bool,
     pub(super) follows_docker: bool,
+    pub(super) zones: u64,
+    has_affinity: bool,
 }
 
 impl User {
@@ -59,6 +62,8 @@ impl User {
             secrets: has_secrets(seed),
             tasks: has_tasks(seed),
             follows_docker: follows_docker(seed),
+            zones: zones(seed),
+            has_affinity: has_affinity(seed),
         }
     }
 }
@@ -168,6 +173,9 @@ impl World {
         let nodes: Vec<_> = cluster.nodes.values().collect();
         let node = self.dice.pick(&nodes)?;
         self.tally.drains += u64::from(!node.drains);
+        if let Some(zone) = node.zone().filter(|_| !node.drains && node.facts.id.0 % 4 == 1) {
+            return Some(Command::DrainNodes(cluster.nodes_in(zone).into_iter().collect()));
+        }
         // Chosen by the node, so that recorded seeds keep their sequence of random numbers.
         if !node.drains && node.facts.id.0 % 3 == 0 {
             return Some(Command::DrainStateless(node.facts.id));
@@ -212,6 +220,9 @@ impl World {
         }
         if self.is_cluster() {
             assign_leases(&mut spec);
+        }
+        if self.is_cluster() && self.user.has_affinity {
+            self.draw_rules(&mut spec);
         }
         if self.user.secrets {
             self.use_secrets(cluster, &mut spec);

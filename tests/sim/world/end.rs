@@ -11,6 +11,7 @@ use mill_model::limits::{HISTORY_KEPT, HISTORY_RECENT};
 use mill_model::spec::UpdateOrder;
 use mill_model::{AllocId, DeployId, NodeId, Phase, ProjectName, Timestamp, Workload};
 
+use super::affinity::left_behind;
 use super::log::note;
 use super::machine::Machine;
 use super::verdicts::Prediction;
@@ -124,7 +125,7 @@ impl World {
         Ok(())
     }
 
-    /// A machine, or only its daemon, goes for as long as it takes until there is peace without it; then it comes back.
+    /// A zone, a machine, or only its daemon, goes for as long as it takes until there is peace without it; then it comes back.
     fn miss_one(&mut self) -> SimResult {
         if !self.calmness.gone.is_empty() {
             let prediction = std::mem::take(&mut self.calmness.prediction);
@@ -134,7 +135,18 @@ impl World {
             return Ok(());
         }
         self.visit_any();
-        let prediction = self.predict_failure();
+        if let Some((zone, nodes)) = self.expendable_zone() {
+            note!(self, "======== the zone {zone} is lost");
+            self.tally.lost_zones += 1;
+            self.calmness.prediction = self.predict_failure(Some(&zone));
+            for node in nodes {
+                self.visit(node);
+                self.calmness.gone.insert(node);
+                self.die(Crash::Forgetful)?;
+            }
+            return Ok(());
+        }
+        let prediction = self.predict_failure(None);
         self.go_for_long()?;
         if self.here.is_off {
             self.calmness.prediction = prediction;
@@ -241,6 +253,7 @@ impl World {
         }
         self.unfinished_volume_work(cluster, &down)
             .or_else(|| self.missing(cluster, &down))
+            .or_else(|| left_behind(cluster, &down))
             .or_else(|| self.awaited_failover(cluster, &self.calmness.prediction))
             .or_else(|| there().find_map(|machine| extra(machine, cluster, &down)))
             .or_else(|| there().find_map(|machine| disagreement(machine, cluster)))

@@ -1,5 +1,6 @@
 //! A user, a clock, and one machine or a cluster of them.
 
+mod affinity;
 mod clients;
 pub(crate) mod data;
 pub(crate) mod end;

@@ -140,7 +140,8 @@ impl World {
     }
 
     /// Checks the leader's decision before any part of it is proposed.
-    pub(crate) fn judge_decision(&self, cluster: &Cluster, commands: &[Command]) -> SimResult {
+    pub(crate) fn judge_decision(&mut self, cluster: &Cluster, commands: &[Command]) -> SimResult {
+        self.judge_affinity(cluster, commands)?;
         let mut stopped: BTreeMap<&Workload, BTreeSet<&AllocId>> = BTreeMap::new();
         for command in commands {
             if let Command::PlaceAllocs(allocs) = command {

@@ -82,6 +82,8 @@ tally! {
     majorities: "majorities lost for good",
     foreseen_survivals: "services that survived their node as foreseen",
     foreseen_stops: "services that stopped with their node as foreseen",
+    lost_zones: "zones lost",
+    placed_by_rule: "replicas placed by affinity",
     given_up: "allocs given up with their machine",
     expired_leases: "leases expired",
 }

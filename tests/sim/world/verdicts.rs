@@ -1,12 +1,12 @@
-//! Compares the verdict on a node's failure with the services that serve after its power is cut.
+//! Compares the verdict on the failure of a node or a zone with the services that serve after its power is cut.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use mill_control::leader::DownNodes;
 use mill_control::leader::availability::{Layout, Obstacle};
 use mill_fsm::Cluster;
-use mill_model::{Phase, Workload};
+use mill_model::{LabelValue, NodeId, Phase, Workload};
 
 use super::{SimResult, World, broken};
 
@@ -18,8 +18,18 @@ const FAILOVER_WITHIN: Duration = Duration::from_secs(100);
 pub(super) type Prediction = BTreeMap<Workload, Vec<Obstacle>>;
 
 impl World {
-    /// Returns the verdict on the failure of the current machine.
-    pub(super) fn predict_failure(&self) -> Prediction {
+    /// Returns the zone of the current machine, if the others have a quorum without it. Otherwise nothing fails over.
+    pub(super) fn expendable_zone(&self) -> Option<(LabelValue, BTreeSet<NodeId>)> {
+        let (_, cluster) = self.truth.as_ref()?;
+        let zone = self.zone_of(self.here.id).filter(|_| cluster.zones().len() > 1)?;
+        let nodes = cluster.nodes_in(&zone);
+        let voters = self.here.daemon.as_ref()?.raft.voters();
+        let left = voters.iter().filter(|voter| !nodes.contains(voter)).count();
+        (left > voters.len() / 2).then_some((zone, nodes))
+    }
+
+    /// Returns the verdict on the loss of a zone, or else on the failure of the current machine.
+    pub(super) fn predict_failure(&self, zone: Option<&LabelValue>) -> Prediction {
         let (Some((_, cluster)), Some(daemon)) = (&self.truth, &self.here.daemon) else {
             return Prediction::new();
         };
@@ -29,15 +39,22 @@ impl World {
         let mut prediction: Prediction = owners
             .map(|(project, spec)| (Workload { project: project.clone(), name: spec.name.clone() }, vec![]))
             .collect();
-        for loss in layout.losses(&daemon.raft.voters().into_iter().collect()) {
-            if loss.node == Some(self.here.id) {
+        let voters = daemon.raft.voters().into_iter().collect();
+        for loss in layout.zone_losses(&voters) {
+            if zone.is_some() && loss.zone.as_ref() == zone {
+                prediction.entry(loss.workload).or_default().push(loss.obstacle);
+            }
+        }
+        for loss in layout.losses(&voters) {
+            if zone.is_none() && loss.node == Some(self.here.id) {
                 prediction.entry(loss.workload).or_default().push(loss.obstacle);
             } else if loss.node.is_none() {
                 prediction.remove(&loss.workload);
             }
         }
-        // Such a service may run again, but without its files.
-        prediction.retain(|_, obstacles| !obstacles.iter().any(|it| matches!(it, Obstacle::SetUp { .. })));
+        // The first may run again, but without its files. The simulated provider never loses a volume.
+        let is_open = |it: &Obstacle| matches!(it, Obstacle::SetUp { .. } | Obstacle::CloudVolume(_));
+        prediction.retain(|_, obstacles| !obstacles.iter().any(is_open));
         prediction
     }
 

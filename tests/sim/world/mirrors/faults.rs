@@ -73,7 +73,7 @@ impl World {
     /// Without an operation under way, the verdict also holds for services without volumes.
     pub(super) fn strike_at_rest(&mut self) -> SimResult {
         self.strike_with(|world| {
-            let prediction = world.predict_failure().into_iter();
+            let prediction = world.predict_failure(None).into_iter();
             prediction.filter(|(_, obstacles)| obstacles.is_empty()).map(|(workload, _)| workload).collect()
         })
     }

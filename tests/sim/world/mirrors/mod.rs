@@ -16,6 +16,7 @@ use mill_model::Timestamp;
 use super::log::{Log, note};
 use super::{Event, FaultRates, SimResult, World, broken};
 use crate::environment::Kind;
+use crate::environment::placement::zones;
 use crate::environment::shop::{self, Shop, TIGHT_MEMORY};
 use faults::{Fault, PowerCut};
 use operations::{Operation, Step};
@@ -69,7 +70,7 @@ impl World {
 
         let rounds = (0..ROUNDS).filter_map(|_| world.dice.pick(Operation::ALL).copied()).collect();
         world.operator = Some(Operator {
-            shop: Shop::draw(&mut world.dice),
+            shop: Shop::draw(&mut world.dice, zones(seed)),
             rounds,
             fault_percent: 50,
             steps: [Step::SetStore, Step::Deploy].into(),
