@@ -133,9 +133,9 @@ pub(super) fn advance(facts: &LeaderInput<'_>, idle: &DownNodes, decision: &mut 
     let mut requested = BTreeSet::new();
     for request in requests(cluster) {
         requested.extend(request.ids());
-        if let Some(step) =
-            request.ids().all(|id| may_change(&id)).then(|| assignment(facts, idle, &request)).flatten()
-        {
+        // The next decision knows the nodes of new replicas.
+        let is_due = !decision.takes_resources() && request.ids().all(|id| may_change(&id));
+        if let Some(step) = is_due.then(|| assignment(facts, idle, &request)).flatten() {
             decision.commands.push(DataCommand::Standby(request.ids().collect(), step).into());
         }
     }

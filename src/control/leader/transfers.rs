@@ -267,7 +267,8 @@ pub(super) fn advance(facts: &LeaderInput<'_>, idle: &DownNodes, decision: &mut 
         let step = next_step(facts, idle, transfer, decision);
         decision.commands.extend(step.map(|step| DataCommand::AdvanceTransfer(transfer.id, step).into()));
     }
-    if facts.cluster.nodes.values().any(|node| node.drains) {
+    // New replicas may take the node that a move would choose. The next decision knows of them.
+    if facts.cluster.nodes.values().any(|node| node.drains) && !decision.takes_resources() {
         begin_move(facts, idle, decision);
     }
 }

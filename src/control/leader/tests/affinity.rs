@@ -180,3 +180,14 @@ fn successor_of_a_stranded_replica_may_take_the_last_node() {
     world.settle("shop/web");
     assert_eq!(nodes(&world, "web"), &BTreeSet::from([1, 2, 3]) - &[stranded.0].into());
 }
+
+#[test]
+fn drain_moves_a_volume_to_a_node_that_its_rival_leaves_free() {
+    let mut world = three_nodes();
+    deploy(&mut world, vec![mounting("db", &["data"], false), with(apart("db"), "web", 2)]);
+    (4..=5).for_each(|id| world.join(id, 1024, &[]));
+    world.apply(Command::DrainNodes([1, 2, 3].map(NodeId).into())).unwrap();
+    world.settle("shop/web");
+    let targets: Vec<u64> = world.cluster.transfers.values().map(|transfer| transfer.to.0).collect();
+    assert!(matches!(targets[..], [to] if nodes(&world, "web") == [9 - to].into()), "{targets:?}");
+}
