@@ -71,3 +71,28 @@ impl Cluster {
         CopyPlan { chosen, lacking, next: order }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::{bootstrapped, facts};
+
+    #[test]
+    fn second_copy_goes_to_another_zone() {
+        let mut cluster = bootstrapped();
+        let first = cluster.nodes[&NodeId(1)].clone();
+        for (id, zone) in (1..).zip(["a", "a", "a", "b"]) {
+            let labels = [("zone".parse().unwrap(), zone.parse().unwrap())].into();
+            let node = crate::Node { facts: facts(id, &format!("node-{id}"), 1000), labels, ..first.clone() };
+            cluster.nodes.insert(NodeId(id), node);
+        }
+        let keepers = cluster.nodes.keys().copied().collect();
+        let next = |holders: &[u64]| {
+            cluster.plan_copies("shop/web", &holders.iter().copied().map(NodeId).collect(), &keepers).next
+        };
+
+        assert_eq!(next(&[1]).first(), Some(&NodeId(4)));
+        assert_eq!(next(&[1, 2]), [NodeId(4)]);
+        assert_eq!(next(&[1, 4]), []);
+    }
+}

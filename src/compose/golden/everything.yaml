@@ -29,7 +29,10 @@ services:
     deploy:
       replicas: 2
       resources: {limits: {cpus: "0.5", memory: 512M, pids: 100}, reservations: {memory: 64m}}
-      placement: {constraints: [node.labels.zone == a], preferences: [{spread: node.labels.rack}]}
+      placement:
+        constraints: [node.labels.zone == a, node.labels.disk != hdd, node.role != worker, node.hostname != Node-9]
+        preferences: [{spread: node.labels.rack}]
+        max_replicas_per_node: 2
       update_config: {parallelism: 2}
   app_db:
     image: postgres:17
