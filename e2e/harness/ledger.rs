@@ -8,7 +8,7 @@ use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::net::{Ipv4Addr, TcpStream};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::postgres::Session;
 use super::until::let_pass;
@@ -43,12 +43,22 @@ pub struct Ledger(Arc<Mutex<Book>>);
 struct Book {
     next: u64,
     acknowledged: Vec<(u64, Ipv4Addr)>,
+    acknowledged_at: Option<Instant>,
+    longest_pause: Duration,
     /// The first loss that a client has found.
     loss: Option<String>,
     /// Counts the requests for a new comparison.
     round: u64,
     /// The last round whose comparison is complete, with the node.
     compared: Option<(u64, Ipv4Addr)>,
+}
+
+impl Book {
+    fn acknowledge(&mut self, number: u64, node: Ipv4Addr) {
+        self.acknowledged.push((number, node));
+        let pause = self.acknowledged_at.replace(Instant::now()).map(|at| at.elapsed());
+        self.longest_pause = self.longest_pause.max(pause.unwrap_or_default());
+    }
 }
 
 impl Ledger {
@@ -69,6 +79,11 @@ impl Ledger {
 
     pub fn count(&self) -> usize {
         lock(&self.0).acknowledged.len()
+    }
+
+    /// Returns the longest time between two acknowledged writes.
+    pub fn longest_pause(&self) -> Duration {
+        lock(&self.0).longest_pause
     }
 
     /// Waits until a node acknowledges new writes and has all earlier ones. Returns that node.
@@ -110,7 +125,7 @@ fn write_to(database: Database, node: Ipv4Addr, book: &Weak<Mutex<Book>>) -> io:
             (book.next, book.round, book.acknowledged.len())
         };
         client.write(number)?;
-        lock(&book).acknowledged.push((number, node));
+        lock(&book).acknowledge(number, node);
 
         if compared_round != Some(round) {
             let found = client.list()?;

@@ -11,6 +11,7 @@ pub mod cloud;
 pub mod containerd;
 pub mod debian;
 pub mod disk;
+pub mod distance;
 pub(crate) mod docker;
 pub mod failed;
 pub mod faulty;

@@ -87,6 +87,7 @@ mod typing;
 mod unmodified;
 mod upgraded;
 pub(crate) mod volumes;
+mod zones;
 
 pub use adoption::WHOLE_HOST as ADOPTION;
 pub use like_docker::{APPLICATIONS, ON_DOCKER, has_docker_compose};
@@ -179,6 +180,7 @@ pub const FURTHER: &[Scenario] = &[
     snapshots::BACKUPS,
     plain_reboot::PLAIN_REBOOT,
     transfers::UNDER_LOAD,
+    zones::MOVE,
     behind_nat::BEHIND_NAT,
     cloud_init::JOIN,
     standbys::SHOP_FAILS_OVER,
@@ -411,6 +413,7 @@ pub const AREAS: &[(&[&str], &[Scenario])] = &[
         &["actors/agent/shutdown.rs", "src/mill/daemon/", "src/mill/package/"],
         &[plain_reboot::PLAIN_REBOOT, daemon_down::SIGTERM, getting_started::INSTALL],
     ),
+    (&["src/cli/commands/drain/", "src/control/members/", "src/fsm/zone.rs"], &[zones::MOVE]),
     (&["actors/kit/"], &[every_actor::ACTORS]),
 ];
 

@@ -32,6 +32,7 @@ const NEEDED_FOR_CI: &[(&str, &str)] = &[
     ("shellcheck", "shellcheck"),
     ("python3", "python3-venv"),
     ("named", "bind9"),
+    ("socat", "socat"),
     ("prometheus", "prometheus"),
     ("strace", "strace"),
     // the console and the dashboard
