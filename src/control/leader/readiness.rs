@@ -57,6 +57,15 @@ fn in_deploy(cluster: &Cluster, alloc: &Alloc, health: Health) -> Health {
     let Some(deploy) = cluster.active_deploy(&alloc.workload.project) else { return health };
     let Some(step) = deploy.steps.get(&alloc.workload.name) else { return health };
     let is_new = step.to.is_some_and(|to| to.version == alloc.version);
+    // The successor of a healthy replica, as in a drain, must be healthy too.
+    let is_predecessor = |other: &Alloc| {
+        (other.version, other.index) == (alloc.version, alloc.index)
+            && other.is_wanted()
+            && other.status.phase == Phase::Healthy
+    };
+    if cluster.allocs_of(&alloc.workload).any(|other| is_predecessor(other)) {
+        return health;
+    }
     if is_new && health == Health::Starting && is_left_unhealthy(cluster, deploy, step, alloc) {
         return Health::Healthy;
     }
