@@ -27,7 +27,7 @@ pub(super) const MOVE: Scenario =
 const HOST: &str = "www.eu.shop.test";
 const ROUND_TRIP: Duration = Duration::from_millis(30);
 
-/// The visitor keeps an address for almost the domain's TTL of 5 s.
+/// The client keeps an address for almost the domain's TTL of 5 s.
 const CACHED_FOR: Duration = Duration::from_secs(4);
 
 const OLD: [&str; 3] = ["node-1", "node-2", "node-3"];
@@ -72,11 +72,11 @@ fn moves(machine: &mut Machine) -> Result<(), Failed> {
 
     let ledger = Ledger::start(Database::Postgres, (1..=6).map(|number| Ipv4Addr::new(10, 77, 0, number)));
     ledger.check(SETTLES_WITHIN)?;
-    let visitor = visit(&names);
+    let client = visit(&names);
     survives(mill, "the move", || old_mill.ok(&[&["drain"], &OLD[..]].concat()).map(drop))?;
     old_mill.ok(&[&["remove"], &OLD[..]].concat())?;
     ledger.check(SETTLES_WITHIN)?;
-    visitor.all_answered()?;
+    client.all_answered()?;
 
     let addresses = names.resolve(HOST)?;
     expect(addresses == new.iter().map(|host| host.address).collect(), "DNS follows", &addresses)?;

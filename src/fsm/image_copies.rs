@@ -46,7 +46,8 @@ impl Cluster {
             let hash: [u8; 32] = Sha256::digest(format!("{name} {node}")).into();
             (!holders.contains(node), hash, *node)
         };
-        let ranked: BTreeSet<_> = keepers.iter().map(rank).collect();
+        let mut ranked: BTreeSet<_> = BTreeSet::new();
+        ranked.extend(keepers.iter().map(rank));
         let mut order: Vec<NodeId> = ranked.into_iter().map(|(.., node)| node).collect();
 
         let pair = order.iter().find_map(|first| {

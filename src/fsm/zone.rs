@@ -25,7 +25,9 @@ impl Node {
 
 impl Cluster {
     pub fn zones(&self) -> BTreeSet<&LabelValue> {
-        self.nodes.values().filter_map(Node::zone).collect()
+        let mut zones = BTreeSet::new();
+        zones.extend(self.nodes.values().filter_map(Node::zone));
+        zones
     }
 
     /// Returns the nodes that may be lost together with a zone.

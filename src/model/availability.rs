@@ -95,7 +95,8 @@ impl ZoneVerdict {
     /// Describes the outcome in a sentence, without its causes.
     pub fn summary(&self, project: &ProjectName) -> String {
         let worst = self.causes.iter().filter(|cause| cause.outcome == self.outcome);
-        let zones: BTreeSet<&str> = worst.flat_map(|cause| &cause.zones).map(LabelValue::as_str).collect();
+        let mut zones: BTreeSet<&str> = BTreeSet::new();
+        zones.extend(worst.flat_map(|cause| &cause.zones).map(LabelValue::as_str));
         let zones = zones.into_iter().collect::<Vec<_>>().join(" or ");
         match self.outcome {
             FailureOutcome::Survives => format!("{project} survives the loss of any one zone"),

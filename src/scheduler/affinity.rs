@@ -46,13 +46,12 @@ struct Resident {
     rules: Vec<Place>,
 }
 
-/// What a service has on a node.
+/// The kind of claim that a service has on a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Presence {
     Replica,
     /// A replica that is stopping or lost.
     LeavingReplica,
-    /// A volume.
     Data,
     /// A volume that is being moved to the node.
     ArrivingData,
@@ -67,7 +66,7 @@ impl Presence {
 }
 
 impl Residents {
-    /// Begins to count the services of a project, or begins anew.
+    /// Begins to count the services of a project, or begins again.
     pub fn track(&mut self, project: &ProjectName) {
         self.0.insert(project.clone(), vec![]);
     }

@@ -10,8 +10,8 @@ use crate::View;
 use crate::warnings::Warning;
 
 pub(crate) fn warnings(view: &View<'_>) -> Vec<Warning> {
-    let services: BTreeSet<&Workload> =
-        left_behind(view.cluster, &view.down).into_iter().map(|it| &it.workload).collect();
+    let mut services: BTreeSet<&Workload> = BTreeSet::new();
+    services.extend(left_behind(view.cluster, &view.down).into_iter().map(|it| &it.workload));
     let warning = |service: &Workload| {
         let detail = format!(": {service} can't follow the service that it runs beside");
         Warning::new(Alarm::Placement, service, detail).in_project(&service.project)

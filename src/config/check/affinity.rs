@@ -13,9 +13,9 @@ use crate::span::Spanned;
 type Services<'a> = BTreeMap<&'a WorkloadName, &'a Workload>;
 
 pub(super) fn check(project: &Project, out: &mut DiagnosticSink) {
-    let services = project.workloads.iter().filter(|workload| workload.service().is_some());
-    let services: Services<'_> =
-        services.filter_map(|it| Some((&it.name.as_ref().ok()?.value, it))).collect();
+    let all = project.workloads.iter().filter(|workload| workload.service().is_some());
+    let mut services = Services::new();
+    services.extend(all.filter_map(|it| Some((&it.name.as_ref().ok()?.value, it))));
     for workload in &project.workloads {
         for rule in &workload.place {
             let Some(name) = rule.value.other_service() else { continue };

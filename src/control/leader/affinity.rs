@@ -30,7 +30,7 @@ fn track_present(cluster: &Cluster, nodes: &mut [NodeView<'_>], project: &Projec
     add_replicas(cluster, nodes, project, None);
 }
 
-/// Tracks a project anew, while a deploy changes it or is planned.
+/// Tracks a project again, while a deploy changes it or is planned.
 pub(super) fn track_deploy(cluster: &Cluster, nodes: &mut [NodeView<'_>], target: &ProjectSpec) {
     if needs_tracking(cluster, target) {
         track_data(cluster, nodes, &target.name, &target.services);
@@ -38,7 +38,7 @@ pub(super) fn track_deploy(cluster: &Cluster, nodes: &mut [NodeView<'_>], target
     }
 }
 
-/// Tracks a project anew, as it is after a deploy. The caller adds the replicas.
+/// Tracks a project again, as it is after a deploy. The caller adds the replicas.
 pub(super) fn track_result(cluster: &Cluster, nodes: &mut [NodeView<'_>], target: &ProjectSpec) {
     if needs_tracking(cluster, target) {
         track_data(cluster, nodes, &target.name, &target.services);
@@ -156,7 +156,9 @@ fn companions_of<'a>(cluster: &'a Cluster, alloc: &'a Alloc) -> impl Iterator<It
 fn data_nodes(cluster: &Cluster, Workload { project, name }: &Workload) -> BTreeSet<NodeId> {
     let service = cluster.projects.get(project).and_then(|it| it.services.get(name));
     let ids = service.into_iter().flat_map(|service| volumes_of(cluster, project, &service.spec));
-    ids.filter_map(|id| Some(cluster.volumes.get(&id)?.node)).collect()
+    let mut nodes = BTreeSet::new();
+    nodes.extend(ids.filter_map(|id| Some(cluster.volumes.get(&id)?.node)));
+    nodes
 }
 
 fn rules_of<'a>(cluster: &'a Cluster, alloc: &Alloc) -> &'a [Place] {

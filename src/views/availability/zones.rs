@@ -67,7 +67,8 @@ pub(super) fn warnings(
 }
 
 fn by_project(cluster: &Cluster, losses: &[ZoneLoss]) -> Vec<(ProjectName, ZoneVerdict)> {
-    let projects: BTreeSet<&ProjectName> = losses.iter().map(|loss| &loss.workload.project).collect();
+    let mut projects: BTreeSet<&ProjectName> = BTreeSet::new();
+    projects.extend(losses.iter().map(|loss| &loss.workload.project));
     projects
         .into_iter()
         .map(|it| (it.clone(), combine(cluster, true, causes_of(cluster, losses, it))))
@@ -122,7 +123,8 @@ fn describe(cluster: &Cluster, ZoneLoss { workload, zone, obstacle }: &ZoneLoss)
 
 fn explain_quorum(cluster: &Cluster) -> (String, String) {
     let primaries = cluster.nodes.values().filter(|node| node.facts.roles.is_primary());
-    let zones: BTreeSet<_> = primaries.filter_map(|node| node.zone()).collect();
+    let mut zones: BTreeSet<_> = BTreeSet::new();
+    zones.extend(primaries.filter_map(|node| node.zone()));
     let (reason, remedy) = if zones.len() < 3 {
         (
             "the other voters have no quorum: of two zones with primaries, one zone has the majority",

@@ -120,7 +120,7 @@ pub(crate) async fn drain(ui: &mut Ui<'_>, api: &Api, args: &DrainArgs) -> Resul
                     ));
             }
             DrainOutcome::Nothing { node, keeps_volume: true, .. } => {
-                drained.push((*node, "is drained, but still has a volume"))
+                drained.push((*node, "is drained, but still has a volume"));
             }
             DrainOutcome::Nothing { node, keeps_mirror, .. } => {
                 drained.push((

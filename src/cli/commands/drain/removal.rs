@@ -130,7 +130,8 @@ fn with_knowledge_of(last: &RemovedNode, all: &[RemovedNode]) -> RemovedNode {
     let mut last = last.clone();
     if let Some(knows) = &mut last.knows {
         let known = || all.iter().filter_map(|node| node.knows.as_ref());
-        let used: BTreeSet<_> = known().flat_map(|it| &it.used).collect();
+        let mut used: BTreeSet<_> = BTreeSet::new();
+        used.extend(known().flat_map(|it| &it.used));
         knows.used = used.into_iter().cloned().collect();
         knows.tokens_until = known().filter_map(|it| it.tokens_until).min();
     }

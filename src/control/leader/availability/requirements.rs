@@ -39,7 +39,11 @@ fn owners_with<'a>(
     requires: fn(&ServiceSpec) -> bool,
 ) -> BTreeSet<(&'a ProjectName, &'a WorkloadName)> {
     let services = layout.services().filter(|(_, spec)| requires(spec));
-    services.map(|(project, spec)| (project, spec.container.network_owner().unwrap_or(&spec.name))).collect()
+    let mut owners = BTreeSet::new();
+    owners.extend(
+        services.map(|(project, spec)| (project, spec.container.network_owner().unwrap_or(&spec.name))),
+    );
+    owners
 }
 
 /// Lists the requirements that a deploy would break: its own, and those of other projects for lack of room.

@@ -72,7 +72,7 @@ impl<'a> Layout<'a> {
         ties
     }
 
-    /// Finds a task that writes to a volume in a deploy. Mill never repeats one by itself, because it may also reset a database.
+    /// Finds a task that writes to a volume in a deploy. Mill never repeats one automatically, because it may also reset a database.
     fn set_up_task(&self, project: &ProjectName, volume: &VolumeName) -> Option<Obstacle> {
         let writes = |task: &&TaskSpec| {
             task.schedule.is_none()
