@@ -29,7 +29,7 @@ jobs:
           - { target: aarch64-unknown-linux-gnu, runner: ubuntu-24.04-arm }
     runs-on: ${{ matrix.runner }}
     # The oldest system that Mill supports, so that the binary needs no newer C library.
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     steps:
       - uses: actions/checkout@v5
         with:
@@ -68,8 +68,8 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - run: rustup toolchain install 1.95 --profile minimal
-      - run: cargo +1.95 build --locked --release --package mill
+      - run: rustup toolchain install 1.100 --profile minimal
+      - run: cargo +1.100 build --locked --release --package mill
       - name: Read a Compose file
         run: |
           printf 'services: {web: {image: nginx, volumes: ["/srv:/srv"]}}' > compose.yaml
@@ -77,7 +77,7 @@ jobs:
           grep 'mount "/srv"' converted.kdl
       - name: Send scripts and a package to a stand-in for ssh
         run: |
-          rustc +1.95 --edition 2024 --out-dir target tests/examples/check_client.rs
+          rustc +1.100 --edition 2024 --out-dir target tests/examples/check_client.rs
           target/check_client target/release/${{ matrix.program }}
       - uses: actions/upload-artifact@v6
         with:
@@ -88,7 +88,7 @@ jobs:
   pack:
     needs: [linux, client]
     runs-on: ubuntu-24.04
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     steps:
       - uses: actions/checkout@v5
         with:

@@ -15,7 +15,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 150
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The drivers' tests use containerd, cgroups, loop devices and BPF. An overlay can't be mounted on the container's own.
       options: --privileged --init --cgroupns=host
       volumes: ["/dev:/dev", "/lib/modules:/lib/modules:ro", "/tmp"]

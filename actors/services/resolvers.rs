@@ -30,7 +30,7 @@ impl Resolvers {
     pub fn in_project(&self, project: &ProjectName) -> Option<Resolver> {
         let address = self.cluster.borrow().networks.name_server()?;
         let domains = vec![format!("{project}.{DOMAIN}"), DOMAIN.to_owned()];
-        Some(Resolver { address, domains, search: vec![], options: vec![] })
-            .filter(|_| !self.served.borrow().lacks_name_server)
+        let is_served = !self.served.borrow().lacks_name_server;
+        is_served.then_some(Resolver { address, domains, search: vec![], options: vec![] })
     }
 }

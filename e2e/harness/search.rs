@@ -89,11 +89,11 @@ fn forms(value: &[u8]) -> Vec<Vec<u8>> {
 /// Whole groups of three bytes alone.
 fn base64(bytes: &[u8]) -> Vec<u8> {
     const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let group = |group: &[u8]| {
+    let group = |group: &[u8; 3]| {
         let bits = group.iter().fold(0_usize, |bits, byte| bits << 8 | usize::from(*byte));
         [18, 12, 6, 0].map(|shift| DIGITS.get(bits >> shift & 63).copied().unwrap_or_default())
     };
-    bytes.chunks_exact(3).flat_map(group).collect()
+    bytes.as_chunks().0.iter().flat_map(group).collect()
 }
 
 #[derive(Debug, Clone, Copy)]

@@ -111,7 +111,7 @@ impl Trust {
     /// # Errors
     /// The certificate is no CA's.
     pub fn client_config(&self) -> Result<ClientConfig, TrustError> {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = mill_local::tls::provider();
         let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()
             .map_err(TrustError::Setup)?;

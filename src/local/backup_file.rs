@@ -6,13 +6,13 @@ use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
 use age::secrecy::{ExposeSecret as _, SecretString};
-use age::{DecryptError, Decryptor, scrypt, x25519};
+use age::{DecryptError, Decryptor, scrypt};
 use mill_model::{SecretBox, Timestamp};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 use thiserror::Error;
 
-use crate::files;
+use crate::{files, x25519};
 
 /// Work of deriving a key from a passphrase, as a power of two: 128 MiB and a part of a second. By default age measures
 /// the machine, and one that is slower or busy would refuse the backup of a fast one.
@@ -113,7 +113,7 @@ const STATE_FILES: [&str; 2] = ["key.age", "state.age"];
 
 impl StateKey {
     pub fn new(passphrase: &SecretBox<String>) -> io::Result<Self> {
-        let identity = x25519::Identity::generate();
+        let identity = x25519::generate();
         let locked = encrypt(WORK, passphrase, identity.to_string().expose_secret().as_bytes())?;
         Ok(Self { recipient: identity.to_public().to_string(), locked })
     }

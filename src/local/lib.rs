@@ -17,4 +17,6 @@ pub mod signal;
 pub mod ssh;
 pub mod store;
 pub mod terminal;
+pub mod tls;
 pub mod tree;
+pub mod x25519;

@@ -309,7 +309,9 @@ impl From<SpecHash> for String {
     }
 }
 
-fn hex(bytes: &[u8]) -> String {
+/// Writes bytes as lowercase hexadecimal digits.
+#[must_use]
+pub fn hex(bytes: &[u8]) -> String {
     use fmt::Write as _;
     bytes.iter().fold(String::with_capacity(bytes.len() * 2), |mut text, byte| {
         let _ = write!(text, "{byte:02x}");

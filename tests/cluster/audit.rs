@@ -60,9 +60,9 @@ async fn each_audit_record_is_logged_by_one_node() {
     assert_eq!(logged.records(), all(&town));
 
     // Each applies its log anew.
-    for number in 0..3 {
-        town.machines[number].kill().await;
-        town.machines[number].start().await;
+    for machine in &mut town.machines[..3] {
+        machine.kill().await;
+        machine.start().await;
     }
     until("it writes again", async || {
         let value = b"hunter3".to_vec().into();

@@ -4,8 +4,6 @@
 //! `cargo run --release -p mill-tests --example looks`: run it as root, since it creates that many control groups and
 //! removes them again. The groups are empty, which makes no difference to the kernel's sums.
 
-#![expect(clippy::print_stdout, reason = "a benchmark prints")]
-
 use std::error::Error;
 use std::path::PathBuf;
 use std::time::Duration;

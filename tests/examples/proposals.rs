@@ -6,8 +6,6 @@
 //! writes of a running cluster are: a node's report of one alloc, encoded, logged, synced, applied with its checks,
 //! published, answered.
 
-#![expect(clippy::print_stdout, reason = "a benchmark prints")]
-
 use std::error::Error;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};

@@ -49,7 +49,6 @@ const PURE: &[&str] = &[
     // Only for its calendar and the time zones that are part of the binary.
     "jiff",
     "kdl",
-    "miette",
     "prost",
     "prost-types",
     "protobuf",

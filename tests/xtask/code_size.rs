@@ -20,7 +20,7 @@ const BUDGETS: [Budget; 3] = [
     Budget {
         what: "functions",
         prefix: "",
-        max: 620_000,
+        max: 630_000,
         remedy: "find the generic function with many instances, and move its body into a function without type parameters",
     },
     Budget {

@@ -8,7 +8,8 @@ use crate::workspace::Workspace;
 
 const TARGETS: [&str; 2] = ["aarch64-apple-darwin", "x86_64-pc-windows-msvc"];
 
-/// A release for which conda-forge has the standard libraries of both targets.
+/// The newest release for which conda-forge has the standard libraries of both targets. It is older than the
+/// workspace's `rust-version`.
 const CONDA_RUST: &str = "1.96.0";
 
 /// The `links` key of ring, which has its version. Overriding its build script saves a C compiler for each target.
@@ -27,7 +28,11 @@ pub(crate) fn check(house: &Workspace) -> Result<(), CommandError> {
             &format!("target.{target}.{RING}.rustc-link-lib=[]"),
         ]);
     }
-    clippy.args(["--target-dir"]).args([house.target.join("portable")]).args(["--", "-D", "warnings"]).run()
+    clippy
+        .args(["--ignore-rust-version", "--target-dir"])
+        .args([house.target.join("portable")])
+        .args(["--", "-D", "warnings"])
+        .run()
 }
 
 /// The client links other crates there than on Linux.

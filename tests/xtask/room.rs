@@ -24,7 +24,9 @@ struct Artefact {
 pub(crate) fn make(house: &Workspace) {
     let folders = children(&house.target);
     let compiled = folders.iter().flat_map(|profile| {
-        let own = children(&profile.join("deps")).into_iter().filter(|file| is_own(file));
+        // Cargo keeps each unit that it compiles in `build/PACKAGE/HASH`.
+        let own = children(&profile.join("build")).into_iter().filter(|package| is_own(package));
+        let own = own.flat_map(|package| children(&package));
         children(&profile.join("incremental")).into_iter().chain(own)
     });
     for old in beyond(MOST, compiled.filter_map(artefact).collect()) {
@@ -33,10 +35,10 @@ pub(crate) fn make(house: &Workspace) {
     }
 }
 
-/// Returns true for programs, which other crates have none of, and for Mill's own libraries.
-fn is_own(file: &Path) -> bool {
-    let name = file.file_name().unwrap_or_default().to_string_lossy();
-    name.starts_with("libmill_") || !name.contains('.')
+/// Returns true for the directory of one of Mill's packages.
+fn is_own(package: &Path) -> bool {
+    let name = package.file_name().unwrap_or_default().to_string_lossy();
+    name == "mill" || name.starts_with("mill-")
 }
 
 /// Returns what is left when the newest artefacts have taken `most` bytes.
@@ -86,12 +88,7 @@ mod tests {
 
     #[test]
     fn libraries_of_other_crates_stay() {
-        for (name, own) in [
-            ("mill-0a1b", true),
-            ("libmill_fsm-0a1b.rlib", true),
-            ("libserde-0a1b.rlib", false),
-            ("serde-0a1b.d", false),
-        ] {
+        for (name, own) in [("mill", true), ("mill-fsm", true), ("serde", false), ("milli", false)] {
             assert_eq!(is_own(Path::new(name)), own, "{name}");
         }
     }

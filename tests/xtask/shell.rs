@@ -61,10 +61,6 @@ impl<T> PathContext<T> for io::Result<T> {
 }
 
 /// A line for the person who watches.
-#[expect(
-    clippy::print_stdout,
-    reason = "what a test prints this way is captured, and not counted as a summary"
-)]
 pub(crate) fn say(line: &str) {
     println!("{line}");
 }

@@ -78,8 +78,10 @@ fn hide_values(inspected: &mut Inspected) {
     let files = containers.into_iter().flat_map(|container| &mut container.options.files);
     for entry in files.flat_map(|file| &mut file.entries) {
         let FileContent(bytes) = std::mem::take(&mut entry.content);
-        entry.summary =
-            Some(FileSummary { size: bytes.len(), digest: format!("sha256:{:x}", Sha256::digest(&bytes)) });
+        entry.summary = Some(FileSummary {
+            size: bytes.len(),
+            digest: mill_model::Digest::from_sha256(Sha256::digest(&bytes).into()).into(),
+        });
     }
 }
 

@@ -234,7 +234,7 @@ struct Feed {
 type Outcome = Option<Result<u8, ContainerError>>;
 
 /// Result of one step of a session.
-type Step = Result<(), Option<ExecTold>>;
+type Step = Result<(), Option<Box<ExecTold>>>;
 
 /// A session and what it listens to.
 struct Parts {
@@ -289,8 +289,8 @@ impl Parts {
                     Ok(())
                 }
                 _ = pings.tick() => session.look(timings.api_silence).await,
-                () = &mut leaving => Err(Some(leaves())),
-                error = &mut over => Err(Some(ExecTold::Failed { error, code: None })),
+                () = &mut leaving => Err(Some(Box::new(leaves()))),
+                error = &mut over => Err(Some(Box::new(ExecTold::Failed { error, code: None }))),
             };
             // A client that reads slowly still gets the program's last output.
             if let Some((_, since)) = outcome.as_mut().filter(|_| !has_room) {
@@ -298,7 +298,7 @@ impl Parts {
             }
             match step {
                 Ok(()) => {}
-                Err(Some(told)) => break told,
+                Err(Some(told)) => break *told,
                 Err(None) => return,
             }
         };
@@ -356,12 +356,14 @@ impl Session {
         match said {
             Some(Ok(Message::Text(text))) => match serde_json::from_str(&text) {
                 Ok(ask) => self.obey(ask).await,
-                Err(error) => Err(Some(unexpected(&error.to_string()))),
+                Err(error) => Err(Some(Box::new(unexpected(&error.to_string())))),
             },
             Some(Ok(Message::Binary(bytes))) => match bytes.split_first() {
                 Some((&INPUT, bytes)) if self.input.take(bytes) => Ok(()),
-                Some((&INPUT, _)) => Err(Some(unexpected("the input exceeds the flow control window"))),
-                _ => Err(Some(unexpected("there is no such stream"))),
+                Some((&INPUT, _)) => {
+                    Err(Some(Box::new(unexpected("the input exceeds the flow control window"))))
+                }
+                _ => Err(Some(Box::new(unexpected("there is no such stream")))),
             },
             Some(Ok(Message::Ping(_) | Message::Pong(_))) => Ok(()),
             Some(Ok(Message::Close(_)) | Err(_)) | None => Err(None),
@@ -371,18 +373,18 @@ impl Session {
     async fn obey(&mut self, ask: ExecAsk) -> Step {
         match ask {
             ExecAsk::Begin { .. } | ExecAsk::BeginWith { .. } => {
-                return Err(Some(unexpected("the command is already running")));
+                return Err(Some(Box::new(unexpected("the command is already running"))));
             }
             ExecAsk::Read { bytes } => self.unread = self.unread.saturating_sub(bytes),
             ExecAsk::Resize(to) => self.input.hand.ask(ExecControl::Resize(size(to))).await,
             ExecAsk::Signal { name } => match name.parse() {
                 Ok(signal) => self.input.hand.ask(ExecControl::Signal(signal)).await,
-                Err(_) => return Err(Some(unexpected("there is no such signal"))),
+                Err(_) => return Err(Some(Box::new(unexpected("there is no such signal")))),
             },
             ExecAsk::CloseInput => self.input.end(),
             ExecAsk::Detach => {
                 self.is_detached = true;
-                return Err(Some(ExecTold::Ended { code: 0 }));
+                return Err(Some(Box::new(ExecTold::Ended { code: 0 })));
             }
         }
         Ok(())

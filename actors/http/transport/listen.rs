@@ -98,7 +98,7 @@ pub(crate) fn tls(member: &Member) -> Result<ServerConfig, ListenError> {
     let certificates = CertificateDer::pem_slice_iter(member.certificate_chain.as_bytes());
     let certificates: Vec<_> = certificates.collect::<Result<_, _>>().map_err(ListenError::Certificate)?;
     let key = PrivateKeyDer::from_pem_slice(member.private_key.as_bytes()).map_err(ListenError::Key)?;
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = mill_local::tls::provider();
     let builder = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let builder = builder.map_err(ListenError::Tls)?.with_no_client_auth();
     let mut config = builder.with_single_cert(certificates, key).map_err(ListenError::Tls)?;

@@ -266,7 +266,7 @@ impl Place {
 
     fn move_to(&mut self, row: usize) {
         let last = self.rows().len().saturating_sub(1);
-        self.cursor = Some(row.min(last)).filter(|_| row < last || !self.view.is_stream());
+        self.cursor = (row < last || !self.view.is_stream()).then_some(row.min(last));
     }
 
     fn search_for(&mut self, change: impl FnOnce(&mut String)) {

@@ -49,8 +49,7 @@ impl AcmeClient {
     }
 
     fn client(&self, issuer: &Issuer) -> Result<Client, AcmeError> {
-        // The process may have installed one; then that is used.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        mill_local::tls::install_provider();
         let builder = Client::builder()
             .user_agent(concat!("mill/", env!("CARGO_PKG_VERSION")))
             .https_only(true)
@@ -111,7 +110,8 @@ impl AcmeClient {
     }
 
     async fn finalize(&self, order: &mut Order, host: &str) -> Result<NewCertificate, AcmeError> {
-        let key = KeyPair::generate().map_err(|error| AcmeError::Protocol(error.into()))?;
+        let key =
+            crate::node_directory::generate_tls_key().map_err(|error| AcmeError::Protocol(error.into()))?;
         order.finalize_csr(&request(host, &key).map_err(|error| AcmeError::Protocol(error.into()))?).await?;
         let chain = order.poll_certificate(&self.retries()).await?;
         let validity = Validity::of_pem(&chain).map_err(|error| AcmeError::Protocol(error.into()))?;
@@ -269,7 +269,8 @@ impl HttpClient for Http {
         let client = self.0.clone();
         Box::pin(async move {
             let (parts, body) = request.into_parts();
-            let body = body.collect().await.map_err(|error| Error::Other(error.into()))?.to_bytes();
+            let Ok(body) = body.collect().await;
+            let body = body.to_bytes();
             let failed = |error: reqwest::Error| Error::Other(error.into());
             let request = reqwest::Request::try_from(Request::from_parts(parts, body)).map_err(failed)?;
             let response = Response::from(client.execute(request).await.map_err(failed)?);

@@ -81,7 +81,7 @@ pub(super) fn write_one<K: Pod, V: Pod + PartialEq>(
     if map.get(&key, 0).ok() == Some(value) {
         return Ok(());
     }
-    map.insert(key, value, 0).map_err(failed(name))
+    map.insert(&key, &value, 0).map_err(failed(name))
 }
 
 /// Removes the entries of a hash map that `is_kept` doesn't select.
@@ -187,11 +187,11 @@ pub(super) fn put(
         (PortKey { cgroup, number: port.get(), protocol: Protocol::Udp, kind: Kind::Exposed }, port.get())
     });
     for (key, to) in mapping.ports.iter().flat_map(|pair| keys(cgroup, pair, Kind::Declared)).chain(exposed) {
-        ports.insert(key.bytes(), number(to), 0).map_err(failed(PORTS))?;
+        ports.insert(&key.bytes(), &number(to), 0).map_err(failed(PORTS))?;
     }
-    profiles(pins)?.insert(cgroup, profile(mapping), 0).map_err(failed(PROFILES))?;
+    profiles(pins)?.insert(&cgroup, &profile(mapping), 0).map_err(failed(PROFILES))?;
     // Last: from here on its ports are asked for.
-    entries(pins)?.insert(cgroup, entry.bytes(), 0).map_err(failed(ENTRIES))
+    entries(pins)?.insert(&cgroup, &entry.bytes(), 0).map_err(failed(ENTRIES))
 }
 
 /// Takes away a container's entries: there are several if it had several cgroups. Answers their addresses.

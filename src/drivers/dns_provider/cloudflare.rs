@@ -76,8 +76,7 @@ pub(super) fn read_token(text: &str) -> Result<SecretBox<String>, DnsError> {
 
 impl Cloudflare {
     pub(super) fn new(api: &str, token: &str, deadline: Duration) -> Result<Self, DnsError> {
-        // The process may have installed one; then that is used.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        mill_local::tls::install_provider();
         Ok(Self {
             client: Client::builder().timeout(deadline).build()?,
             api: api.to_owned(),

@@ -35,7 +35,7 @@ struct Index {
 impl BlobOwner for ImageRef {
     /// A repository's name may be longer than a file's.
     fn directory_name(&self) -> String {
-        format!("{:x}", Sha256::digest(format!("{}/{}", self.registry, self.repository)))
+        mill_model::names::hex(&Sha256::digest(format!("{}/{}", self.registry, self.repository)))
     }
 }
 

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use mill_model::limits::{CERTIFICATE_BYTES_MAX, CERTIFICATE_NAMES_MAX};
-use rustls::crypto::ring::default_provider;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
@@ -60,7 +59,7 @@ impl CheckedCertificate {
             return Err(OwnCertificateError::EncryptedKey);
         }
         let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|_| OwnCertificateError::NoKey)?;
-        let key = default_provider().key_provider.load_private_key(key);
+        let key = mill_local::tls::provider().key_provider.load_private_key(key);
         let key = key.map_err(|_| OwnCertificateError::UnusableKey)?;
         let fits = |certificate: &CertificateDer<'static>| {
             CertifiedKey::new(vec![certificate.clone()], key.clone()).keys_match().is_ok()

@@ -5,7 +5,8 @@ use std::net::Ipv4Addr;
 
 use mill_model::{IpNet, Ipv4Net};
 use netlink_packet_route::route::{
-    RouteAttribute, RouteHeader, RouteMessage, RouteMetric, RouteProtocol, RouteScope, RouteType,
+    RouteAttribute, RouteHeader, RouteMessage, RouteMetric, RouteMetricLock, RouteProtocol, RouteScope,
+    RouteType,
 };
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage as Message};
 use rustix::io::Errno;
@@ -20,7 +21,6 @@ const GET_ROUTE: u16 = 26;
 /// Attributes of a route.
 const DESTINATION: u16 = 1;
 const INTERFACE: u16 = 4;
-const METRIC_MTU: u16 = 2;
 
 const INET: u8 = 2;
 
@@ -96,7 +96,8 @@ pub(super) fn limit(
 ) -> Result<(), MeshError> {
     let mut route = route(interface, to, from, RouteProtocol::Static);
     // `bpf_fib_lookup`, which checks the containers' packets, ignores an MTU that isn't locked (`ip_mtu_from_fib_result`).
-    let (locked, least) = if to.addr().is_ipv4() { (1 << METRIC_MTU, 0) } else { (0, MTU_V6_MIN) };
+    let (locked, least) =
+        if to.addr().is_ipv4() { (RouteMetricLock::Mtu, 0) } else { (RouteMetricLock::empty(), MTU_V6_MIN) };
     let result = if let Some(mtu) = mtu {
         let metrics = vec![RouteMetric::Lock(locked), RouteMetric::Mtu(mtu.max(least).into())];
         route.attributes.push(RouteAttribute::Metrics(metrics));

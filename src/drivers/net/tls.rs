@@ -194,7 +194,7 @@ fn configs(credentials: &Credentials, pins: &Pins) -> Result<(ServerConfig, Clie
     let chain = CertificateDer::pem_slice_iter(credentials.certificate.as_bytes());
     let chain = chain.collect::<Result<Vec<_>, _>>()?;
     let key = PrivateKeyDer::from_pem_slice(credentials.key.as_bytes())?;
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = mill_local::tls::provider();
     let versions = &[&rustls::version::TLS13];
     let callers =
         WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider)).build()?;

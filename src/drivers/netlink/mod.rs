@@ -5,7 +5,7 @@
 pub(crate) mod generic;
 pub(crate) mod link;
 
-use netlink_packet_core::{NetlinkHeader, NetlinkMessage};
+use netlink_packet_core::{Emitable as _, NetlinkHeader, NetlinkMessage};
 use netlink_packet_route::RouteNetlinkMessage;
 use rustix::io::Errno;
 use rustix::net::{
@@ -54,13 +54,12 @@ impl Request {
         Self { bytes }
     }
 
-    fn of(message: RouteNetlinkMessage, flags: u16) -> Self {
+    fn of(message: RouteNetlinkMessage, flags: u16) -> Result<Self, Errno> {
         let mut message = NetlinkMessage::new(NetlinkHeader::default(), message.into());
         message.header.flags = flags;
-        message.finalize();
-        let mut bytes = vec![0; message.buffer_len()];
-        message.serialize(&mut bytes);
-        Self { bytes }
+        let mut bytes = vec![];
+        message.emit(&mut bytes).map_err(|_| Errno::MSGSIZE)?;
+        Ok(Self { bytes })
     }
 
     /// Adds an attribute.
@@ -114,7 +113,7 @@ impl Request {
 
 /// Changes an interface, an address, a route or a filter.
 pub(crate) fn change(message: RouteNetlinkMessage, flags: u16) -> Result<(), Errno> {
-    Request::of(message, flags).ask(None).map(drop)
+    Request::of(message, flags)?.ask(None).map(drop)
 }
 
 /// Takes messages apart; whether the last one is among them.

@@ -98,7 +98,7 @@ impl Keys {
     /// # Errors
     /// The keys can't be made or used.
     pub fn next_ca(&self, now: Timestamp, older: &[String]) -> Result<NextCa, CertificateError> {
-        let key = KeyPair::generate()?;
+        let key = super::generate_tls_key()?;
         let mut params: CertificateParams = authority();
         (params.not_before, params.not_after) = valid(now, CA_LIFE);
         let cross = |signer: &str| {
@@ -179,7 +179,6 @@ impl NodeDirectory {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
     use std::time::Duration;
 
     use rustls::client::WebPkiServerVerifier;
@@ -201,7 +200,7 @@ mod tests {
     fn believed(root: &str, leaf: &str, others: &[&str]) -> bool {
         let mut roots = rustls::RootCertStore::empty();
         roots.add(der(root)).unwrap();
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = mill_local::tls::provider();
         let verifier = WebPkiServerVerifier::builder_with_provider(roots.into(), provider).build().unwrap();
         let others: Vec<_> = others.iter().map(|pem| der(pem)).collect();
         let (name, at) = (ServerName::try_from("api.test").unwrap(), Duration::from_millis(NOW.0));

@@ -91,6 +91,14 @@ pub enum CertificateError {
     NoCaKey,
 }
 
+/// Generates a TLS key on P-256. [`TlsPublicKey`] has no other curve, and rcgen's default differs between its releases.
+///
+/// # Errors
+/// The system gives no random numbers.
+pub fn generate_tls_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
+}
+
 /// A node's public TLS key: an uncompressed point of P-256 (SEC 1 §2.3.3).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TlsPublicKey(Vec<u8>);
@@ -157,7 +165,7 @@ impl ClusterKeys {
     /// # Errors
     /// The keys can't be made.
     pub fn make(now: Timestamp) -> Result<Self, CertificateError> {
-        let key = KeyPair::generate()?;
+        let key = generate_tls_key()?;
         let mut ca = authority();
         (ca.not_before, ca.not_after) = valid(now, CA_LIFE);
         let ca_certificate = ca.self_signed(&key)?.pem();
@@ -176,7 +184,7 @@ impl ClusterKeys {
         now: Timestamp,
         life: Duration,
     ) -> Result<Keys, CertificateError> {
-        let key = KeyPair::generate()?.serialize_pem();
+        let key = generate_tls_key()?.serialize_pem();
         let certificate = self.sign(&TlsPublicKey::of(&key)?, subject, now, life)?;
         Ok(self.with(key, certificate))
     }

@@ -24,7 +24,9 @@ use crate::process::{Lock, ProcessError};
 use crate::seal::ClusterKey;
 
 pub use authority::NextCa;
-pub use certificates::{CertificateError, ClusterKeys, Keys, Subject, TlsPublicKey, TlsPublicKeyError};
+pub use certificates::{
+    CertificateError, ClusterKeys, Keys, Subject, TlsPublicKey, TlsPublicKeyError, generate_tls_key,
+};
 pub use identity::{Identity, IdentityError};
 pub(crate) use validity::authority_key_and_serial;
 pub use validity::{Validity, ValidityError};
@@ -405,7 +407,7 @@ mod tests {
         let certificate = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
         let mut roots = rustls::RootCertStore::empty();
         roots.add(certificate(&after.ca_certificate)).unwrap();
-        let provider = std::sync::Arc::new(rustls::crypto::ring::default_provider());
+        let provider = mill_local::tls::provider();
         let verifier = rustls::client::WebPkiServerVerifier::builder_with_provider(roots.into(), provider)
             .build()
             .unwrap();

@@ -2,8 +2,6 @@
 
 use std::io;
 
-use rcgen::KeyPair;
-
 use super::{
     CA_CERTIFICATE, CA_KEY, NODE_CERTIFICATE, NODE_KEY, NodeDirectory, NodeDirectoryError, io_error,
     read_secret,
@@ -31,7 +29,8 @@ impl NodeDirectory {
         let path = self.path.join(NODE_KEY);
         match read_secret(&path) {
             Err(NodeDirectoryError::Missing { .. }) => {
-                let key = KeyPair::generate().map_err(io::Error::other).map_err(io_error("make", &path))?;
+                let key =
+                    super::generate_tls_key().map_err(io::Error::other).map_err(io_error("make", &path))?;
                 self.write(NODE_KEY, &key.serialize_pem())?;
                 Ok(key.serialize_pem())
             }

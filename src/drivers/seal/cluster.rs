@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use age::EncryptError;
 use age::secrecy::ExposeSecret as _;
-use age::x25519::{Identity, Recipient};
 use age_core::format::{FileKey, Stanza};
+use mill_local::x25519::{self, Identity, Recipient};
 use mill_model::{ClusterKeyId, SecretBox};
 use sha2::{Digest as _, Sha256};
 
@@ -28,7 +28,7 @@ pub struct ClusterKey(SecretBox<String>);
 impl ClusterKey {
     /// A new one.
     pub fn generate() -> Self {
-        let key = Identity::generate().to_string();
+        let key = x25519::generate().to_string();
         Self(SecretBox::new(format!("{}\n", key.expose_secret())))
     }
 

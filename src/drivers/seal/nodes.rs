@@ -4,8 +4,8 @@
 //! key in different ways.
 
 use age::Recipient;
-use age::x25519::Identity;
 use bech32::{Bech32, Hrp};
+use mill_local::x25519::{self, Identity};
 use mill_model::{MeshPublicKey, SecretBox};
 
 use super::SealError;
@@ -38,7 +38,7 @@ pub fn open_for_node(keys: &MeshKeys, label: &str, sealed: &[u8]) -> Result<Secr
     decrypt(&identities, label, sealed)
 }
 
-fn recipient(key: &MeshPublicKey) -> Result<age::x25519::Recipient, SealError> {
+fn recipient(key: &MeshPublicKey) -> Result<x25519::Recipient, SealError> {
     let text = bech32::encode::<Bech32>(PUBLIC, key.as_bytes()).map_err(|_| SealError::Encryption)?;
     text.parse().map_err(|_| SealError::Encryption)
 }

@@ -13,9 +13,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use age::secrecy::ExposeSecret as _;
-use age::x25519::{Identity, Recipient};
 use bech32::{Bech32m, Hrp};
 use blahaj::{Share, Sharks};
+use mill_local::x25519::{self, Identity, Recipient};
 use mill_model::{SecretBox, ShareScheme};
 use rustix::mount::MountFlags;
 use sha2::{Digest as _, Sha256};
@@ -83,7 +83,7 @@ struct State {
 
 impl RootKey {
     pub fn generate() -> Self {
-        Self(Identity::generate())
+        Self(x25519::generate())
     }
 
     pub(super) fn recipient(&self) -> Recipient {

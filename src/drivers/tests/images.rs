@@ -53,7 +53,7 @@ async fn pull(store: &Store, image: &ImageRef) -> Result<ImageRef, PullError> {
 #[tokio::test]
 async fn layers_of_gzip_and_of_zstd_are_unpacked_on_each_other() {
     // Refused if another test of this process was faster.
-    drop(rustls::crypto::ring::default_provider().install_default());
+    mill_local::tls::install_provider();
     let host = Host::start().await;
     for (number, zstd) in [(1, true), (2, false)] {
         let name = if zstd { "zstd" } else { "gzip" };

@@ -26,7 +26,7 @@ fn store(settings: RegistrySettings) -> Store {
 }
 
 fn digest(text: &str) -> String {
-    format!("sha256:{:x}", Sha256::digest(text))
+    mill_model::Digest::from_sha256(Sha256::digest(text).into()).into()
 }
 
 fn manifest() -> String {

@@ -7,12 +7,12 @@ use arc_swap::ArcSwap;
 use mill_drivers::ingress::label;
 use mill_drivers::seal::{Seal, SealError};
 use mill_model::ingress::SealedCertificate;
-use rcgen::{CertificateParams, KeyPair};
+use rcgen::CertificateParams;
+use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, pem};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
-use rustls::{ServerConfig, crypto};
 use thiserror::Error;
 
 use super::site::Site;
@@ -38,22 +38,22 @@ pub(super) fn open(
     let opened = seal.open_anew(&label(&sealed.name), &sealed.key)?;
     let chain = CertificateDer::pem_slice_iter(sealed.chain.as_bytes()).collect::<Result<Vec<_>, _>>()?;
     let key = PrivateKeyDer::from_pem_slice(opened.expose())?;
-    Ok(Arc::new(CertifiedKey::from_der(chain, key, &crypto::ring::default_provider())?))
+    Ok(Arc::new(CertifiedKey::from_der(chain, key, &mill_local::tls::provider())?))
 }
 
 /// Makes a certificate that no browser trusts, for as long as there is no other.
 pub(super) fn self_signed(host: &str) -> Result<Arc<CertifiedKey>, CertificateError> {
-    let key = KeyPair::generate()?;
+    let key = mill_drivers::node_directory::generate_tls_key()?;
     let certificate = CertificateParams::new(vec![host.to_owned()])?.self_signed(&key)?;
     let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(key.serialize_der()));
     let chain = vec![certificate.der().clone()];
-    Ok(Arc::new(CertifiedKey::from_der(chain, key, &crypto::ring::default_provider())?))
+    Ok(Arc::new(CertifiedKey::from_der(chain, key, &mill_local::tls::provider())?))
 }
 
 /// TLS settings that choose the certificate by the site.
 pub(super) fn tls(site: &Arc<ArcSwap<Site>>) -> Result<ServerConfig, CertificateError> {
     let resolver = Resolver { site: Arc::clone(site), other: self_signed("unknown.invalid")? };
-    let builder = ServerConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()));
+    let builder = ServerConfig::builder_with_provider(mill_local::tls::provider());
     let builder = builder.with_safe_default_protocol_versions()?.with_no_client_auth();
     let mut config = builder.with_cert_resolver(Arc::new(resolver));
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];

@@ -162,7 +162,7 @@ mod tests {
 
     #[test]
     fn server_name_is_read_from_a_whole_client_hello() {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = mill_local::tls::provider();
         let config = rustls::ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .unwrap();

@@ -49,7 +49,7 @@ pub(super) async fn if_system_stops(tree: &ActorTree<node::Msg>, manager: &Servi
 pub(crate) async fn run(config: &NodeConfig) -> Result<Exit, CliError> {
     start_logging(&config.log);
     startup_errors::root()?;
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    mill_local::tls::install_provider();
     let (config, timings) = (&config.resolved(), Arc::new(Timings::default()));
     // A daemon that runs has this lock, and would start the containers again.
     let home = startup_errors::open(&config.data_dir, &timings).await?;

@@ -62,8 +62,7 @@ pub(crate) fn run(config: &NodeConfig, dev: bool) -> Result<Exit, CliError> {
     // Secrets pass through this process.
     host::forbid_core_dumps();
     host::be_killed_last(OOM_SCORE);
-    // Installs the only provider that is compiled in. This fails only if other code has installed it first.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    mill_local::tls::install_provider();
     let timings = Timings::default();
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     let runtime = runtime.max_blocking_threads(DISK_THREADS).thread_keep_alive(timings.disk_thread_kept);

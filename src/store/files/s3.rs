@@ -43,8 +43,7 @@ impl S3 {
         login: &S3Login,
         timings: &Timings,
     ) -> io::Result<Self> {
-        // The process may have installed one; then that is used.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        mill_local::tls::install_provider();
         let endpoint: Url = endpoint.parse().map_err(io::Error::other)?;
         let client = Client::builder()
             .connect_timeout(timings.api_connect_deadline)

@@ -3,8 +3,6 @@
 //! `cargo run --release -p mill-sim --example appends [DIRECTORY]`: below that directory, or the current one, it makes
 //! one of its own and removes it again (a RAM disk would prove nothing).
 
-#![expect(clippy::print_stdout, reason = "a benchmark prints")]
-
 use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};

@@ -4,8 +4,6 @@
 //! `cargo run --release -p mill-sim --example gossip [-- --long]`. The state machines are those of production. The
 //! network and its time are simulated. Encryption and sockets are left out.
 
-#![expect(clippy::print_stdout, reason = "a benchmark prints")]
-
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::net::{Ipv4Addr, SocketAddr};

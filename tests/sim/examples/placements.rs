@@ -6,8 +6,6 @@
 //! over three zones, and within each zone over racks. The measured time is that of a leader's work: `decide` on the
 //! whole state, then each command encoded, decoded and applied with its checks. Log and network are left out.
 
-#![expect(clippy::print_stdout, reason = "a benchmark prints")]
-
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::net::{IpAddr, Ipv4Addr};

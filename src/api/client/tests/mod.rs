@@ -38,7 +38,7 @@ impl Server {
         let seen = Arc::clone(&requests);
         tokio::spawn(async move {
             let mut held = vec![];
-            for turn in 0.. {
+            for turn in 0..usize::MAX {
                 let (mut stream, _) = listener.accept().await.unwrap();
                 let request = read_request(&mut stream).await;
                 seen.lock().unwrap().push(request);

@@ -61,7 +61,7 @@ impl Ca {
         let certificate = params.signed_by(&key, &self.0).unwrap();
         let certificates = [Some(certificate.der().clone()), chain].into_iter().flatten().collect();
         let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = mill_local::tls::provider();
         let config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .unwrap()

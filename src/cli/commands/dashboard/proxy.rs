@@ -75,7 +75,7 @@ pub(super) struct Proxy {
 impl Proxy {
     pub(super) fn new(api: Api) -> Result<Self, CliError> {
         let mut random = [0; 16];
-        let drawn = rustls::crypto::ring::default_provider().secure_random.fill(&mut random);
+        let drawn = mill_local::tls::provider().secure_random.fill(&mut random);
         drawn.map_err(|_| CliError::new(Exit::Failed, "failed to get random numbers from the system"))?;
         Ok(Self { api, key: format!("{:032x}", u128::from_le_bytes(random)), signed_in: Notify::new() })
     }

@@ -1,7 +1,7 @@
 //! Images' files, friendly and hostile.
 
 use std::fs;
-use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::os::unix::fs::symlink;
 use std::path::Path;
 
 use mill_init::{InitFailure, program_file};

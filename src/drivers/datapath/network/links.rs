@@ -69,7 +69,7 @@ pub(super) fn add_veth(address: Ipv4Addr, mtu: u16, namespace: &File) -> Result<
     let mut inside = link_without_arp(INSIDE, mac.clone(), mtu);
     inside.attributes.push(LinkAttribute::NetNsFd(namespace.as_raw_fd()));
     let outside = link_without_arp(&name, mac, mtu);
-    add_link(outside, &name, InfoKind::Veth, InfoData::Veth(InfoVeth::Peer(inside)))
+    add_link(outside, &name, InfoKind::Veth, InfoData::Veth(vec![InfoVeth::Peer(inside)]))
 }
 
 /// Switches on the node's end of a pair. The address of the peer brings the route to it.
@@ -171,17 +171,17 @@ pub(super) fn set_filter(
 ) -> Result<(), Errno> {
     let index = i32::try_from(index).map_err(|_| Errno::NODEV)?;
     let mut qdisc = TcMessage::with_index(index);
-    qdisc.header.handle = TcHandle { major: u16::MAX, minor: 0 };
+    qdisc.header.handle = tc_handle(u16::MAX, 0);
     qdisc.header.parent = TcHandle::CLSACT;
     qdisc.attributes = vec![TcAttribute::Kind("clsact".to_owned())];
-    match change(Message::NewQueueDiscipline(qdisc), CREATE) {
+    match change(Message::NewQdisc(qdisc), CREATE) {
         Ok(()) | Err(Errno::EXIST) => {}
         Err(error) => return Err(error),
     }
     let mut filter = TcMessage::with_index(index);
     let side = if is_ingress { TcHandle::MIN_INGRESS } else { TcHandle::MIN_EGRESS };
-    filter.header.parent = TcHandle { major: u16::MAX, minor: side };
-    filter.header.handle = TcHandle { major: 0, minor: 1 };
+    filter.header.parent = tc_handle(u16::MAX, side);
+    filter.header.handle = tc_handle(0, 1);
     filter.header.info = FILTER_PRIORITY << 16 | u32::from(ALL_PROTOCOLS.to_be());
     let options = [
         TcFilterBpfOption::ProgFd(program.as_raw_fd().cast_unsigned()),
@@ -192,7 +192,11 @@ pub(super) fn set_filter(
         TcAttribute::Kind(TcFilterBpf::KIND.to_owned()),
         TcAttribute::Options(options.map(TcOption::Bpf).into()),
     ];
-    change(Message::NewTrafficFilter(filter), REPLACE)
+    change(Message::NewFilter(filter), REPLACE)
+}
+
+fn tc_handle(major: u16, minor: u16) -> TcHandle {
+    TcHandle::from(u32::from(major) << 16 | u32::from(minor))
 }
 
 /// Without a route, a link-local address would still make programs try IPv6 first. A kernel without IPv6 has no such setting.
@@ -203,8 +207,8 @@ pub(super) fn set_ipv6(name: &str, is_enabled: bool) {
 
 fn link_without_arp(name: &str, mac: Vec<u8>, mtu: u16) -> LinkMessage {
     let mut link = LinkMessage::default();
-    link.header.flags = LinkFlags::Noarp;
-    link.header.change_mask = LinkFlags::Noarp;
+    link.header.flags = LinkFlags::NoArp;
+    link.header.change_mask = LinkFlags::NoArp;
     link.attributes = vec![
         LinkAttribute::IfName(name.to_owned()),
         LinkAttribute::Address(mac),
@@ -238,7 +242,7 @@ fn add_address(index: u32, own: impl Into<IpAddr>, reached: impl Into<IpNet>) ->
     let mut address = AddressMessage::default();
     address.header.family = if reached.addr().is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
     address.header.flags =
-        if reached.addr().is_ipv4() { AddressHeaderFlags::empty() } else { AddressHeaderFlags::Nodad };
+        if reached.addr().is_ipv4() { AddressHeaderFlags::empty() } else { AddressHeaderFlags::NoDad };
     address.header.prefix_len = reached.prefix_len();
     address.header.index = index;
     address.attributes = vec![AddressAttribute::Local(own.into()), AddressAttribute::Address(reached.addr())];

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use mill_model::Timestamp;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{WebPkiServerVerifier, verify_server_name};
-use rustls::crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature};
+use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
@@ -22,9 +22,11 @@ use crate::node_directory::Validity;
 
 /// TLS settings of an HTTP client that trusts what the machine trusts.
 pub(crate) fn machine_tls() -> rustls::ClientConfig {
-    // The process may have installed one; then that is used.
-    let _ = ring::default_provider().install_default();
-    let mut tls = rustls::ClientConfig::builder()
+    mill_local::tls::install_provider();
+    #[expect(clippy::expect_used, reason = "ring's provider has cipher suites for both versions")]
+    let mut tls = rustls::ClientConfig::builder_with_provider(mill_local::tls::provider())
+        .with_safe_default_protocol_versions()
+        .expect("TLS 1.2 and 1.3")
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(MachineTrust::default()))
         .with_no_client_auth();
@@ -38,7 +40,7 @@ struct MachineTrust(Arc<CryptoProvider>);
 
 impl Default for MachineTrust {
     fn default() -> Self {
-        Self(Arc::new(ring::default_provider()))
+        Self(mill_local::tls::provider())
     }
 }
 

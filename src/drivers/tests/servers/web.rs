@@ -124,10 +124,15 @@ impl Certificate {
 
     fn acceptor(&self) -> TlsAcceptor {
         // Refused if it was there already.
-        drop(rustls::crypto::ring::default_provider().install_default());
+        mill_local::tls::install_provider();
         let der = CertificateDer::from_pem_slice(self.certificate.as_bytes()).unwrap();
         let key = PrivateKeyDer::try_from(self.key.serialize_der()).unwrap();
-        let config = ServerConfig::builder().with_no_client_auth().with_single_cert(vec![der], key).unwrap();
+        let config = ServerConfig::builder_with_provider(mill_local::tls::provider())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth()
+            .with_single_cert(vec![der], key)
+            .unwrap();
         TlsAcceptor::from(Arc::new(config))
     }
 }

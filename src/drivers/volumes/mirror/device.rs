@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use mill_model::Bytes;
 use mill_model::mirror::{CopyFiles, CopyState, DiskState, Link, MirrorConnection, MirrorCopy, MirrorEpoch};
+use mill_model::names::hex;
 use rustix::io::Errno;
 use rustix::mount::UnmountFlags;
 use sha2::{Digest as _, Sha256};
@@ -45,7 +46,7 @@ impl MirrorDevice {
             digest.update(name.as_encoded_bytes());
             digest.update("/");
         }
-        let name = format!("{}{:.24x}", drbd::PREFIX, digest.finalize());
+        let name = format!("{}{:.24}", drbd::PREFIX, hex(&digest.finalize()));
         Self { point: point.to_owned(), image: Image::at(point).file, name }
     }
 
@@ -427,7 +428,7 @@ fn secret(copy: &MirrorCopy, connection: MirrorConnection) -> String {
         .chain_update(connection.epoch.0.to_be_bytes())
         .chain_update(copy.volume.to_string());
     // DRBD takes 63 characters.
-    format!("{:.48x}", digest.finalize())
+    format!("{:.48}", hex(&digest.finalize()))
 }
 
 fn retry_while_busy(mut attempt: impl FnMut() -> io::Result<()>) -> io::Result<()> {

@@ -358,7 +358,7 @@ impl World {
             Fault::RestorePresentEpoch(node) => {
                 self.boot(node);
                 self.copies[node] = Replica { epoch: self.copies[node].epoch, ..Replica::new(false) };
-                self.reverted = Some(node).filter(|_| self.pair.primary == id(node));
+                self.reverted = (self.pair.primary == id(node)).then_some(node);
             }
             Fault::VisitThirdNode(node) => {
                 self.copies[1 - node].miss_copy();
