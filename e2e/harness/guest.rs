@@ -48,6 +48,7 @@ mount -t sysfs sysfs /sys; mount -t cgroup2 cgroup2 /sys/fs/cgroup; mount -t tmp
 mkdir -p /dev/pts /dev/shm /run/host; mount -t devpts devpts /dev/pts; mount -t tmpfs shm /dev/shm
 mount /dev/ubda /var/lib; mkdir -p "$TMPDIR"
 busybox mount -t hostfs -o "$FOLDER" host /run/host
+[ ! -e /var/lib/skip-flushes ] || sh /var/lib/skip-flushes
 
 printf '#!/bin/sh\nexec /sbin/modprobe --dirname %s "$@"\n' "$KERNEL" >/run/modprobe; chmod +x /run/modprobe
 echo /run/modprobe >/proc/sys/kernel/modprobe
@@ -312,6 +313,17 @@ impl Guest {
     pub fn use_large_sectors(&mut self) -> Result<(), Failed> {
         self.shell("touch /var/lib/large-sectors && sync")?;
         self.cut_power()
+    }
+
+    /// Stops its disks from waiting for this machine's disk, also after a reboot. A power cut loses no more than before, since
+    /// this machine's page cache outlives the guest.
+    ///
+    /// # Errors
+    /// The guest doesn't answer.
+    pub fn skip_flushes(&self) -> Result<(), Failed> {
+        let script = "echo write through | tee /sys/block/ubd*/queue/write_cache";
+        self.shell(&format!("echo '{script}' >/var/lib/skip-flushes && sh /var/lib/skip-flushes && sync"))
+            .map(drop)
     }
 
     /// Makes each flush of the disk of its volumes take this long, until the next boot.

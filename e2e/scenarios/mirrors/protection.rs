@@ -14,6 +14,8 @@ const FILES: &str = "/var/lib/mill/volumes/shop/files";
 const SHORT_COPY_KIB_MAX: u64 = 64 << 10;
 
 pub(super) fn run(machine: &Machine, guests: Vec<Guest>) -> Result<(), Failed> {
+    // DRBD disconnects from a secondary whose disk stalls, and other scenarios can stall this machine's disk for that long.
+    guests.iter().try_for_each(Guest::skip_flushes)?;
     let mut shop = Shop::new(Database::Program, guests);
     shop.deploy("high", r#"size="32M""#)?;
     shop.is_protected("a new volume is protected when its service starts")?;
