@@ -70,6 +70,11 @@ pub struct Port {
 }
 
 impl Port {
+    /// Returns true if two programs on one address can't bind both.
+    pub fn is_same_as(&self, other: &Self) -> bool {
+        (self.number, self.protocol) == (other.number, other.protocol)
+    }
+
     /// Its name, else its number: how people and references call it.
     pub fn label(&self) -> String {
         self.name.as_ref().map_or_else(|| self.number.to_string(), ToString::to_string)

@@ -6,7 +6,7 @@ use mill_model::{Labels, NodeName};
 
 use crate::affinity;
 use crate::node_mismatch::{NodeMismatch, NodeUnavailable};
-use crate::request::{NodeView, Request};
+use crate::request::{NodeView, Request, VolumeSite};
 
 /// The properties of a node that constraints refer to.
 #[derive(Debug, Clone, Copy)]
@@ -58,18 +58,16 @@ pub(crate) fn never(node: &NodeView<'_>, request: &Request<'_>) -> Option<NodeMi
     {
         return Some(NodeMismatch::Unready(unready));
     }
-    if let Some(site) = request.volume {
-        let volume = || site.volume.clone();
-        if site.node != node.id {
-            let (node, is_removed) = (site.node_name.clone(), site.is_removed);
-            return Some(NodeMismatch::Volume { volume: volume(), node, is_removed });
-        }
-        if let Some(user) = site.user {
-            return Some(NodeMismatch::VolumeUsed { volume: volume(), by: user.clone() });
-        }
+    if let Some(site) = request.volume.filter(|site| site.node != node.id) {
+        let (node, is_removed) = (site.node_name.clone(), site.is_removed);
+        return Some(NodeMismatch::Volume { volume: site.volume.clone(), node, is_removed });
     }
+    // A constraint is named first, because it still holds when the volume's user has stopped.
     if let Some(mismatch) = excluded(node.attributes(), request.place) {
         return Some(mismatch);
+    }
+    if let Some(VolumeSite { volume, user: Some(user), .. }) = request.volume {
+        return Some(NodeMismatch::VolumeUsed { volume: volume.clone(), by: user.clone() });
     }
     if let Some(mount) =
         request.mounts.iter().find(|mount| !mount.is_granted() && !mount.is_within(node.mounts))

@@ -21,7 +21,7 @@ use mill_scheduler::{
 use super::handover::{self, Handover};
 use super::node_views::{give_back, views};
 use super::sidecars::Sidecars;
-use super::volume_sites::VolumeSites;
+use super::volume_sites::{VolumeSites, rollback_rules};
 use super::{affinity, disks};
 
 /// Nodes that were given up: they get nothing, and what ran there may be started elsewhere.
@@ -98,7 +98,10 @@ impl<'a> PlacementRequest<'a> {
         let Workload { project, name } = self.workload;
         let (request, rivals) = match self.runnable {
             Runnable::Service(spec) => (
-                Request::for_service(project, spec, volume),
+                Request {
+                    place: rollback_rules(cluster, self.workload, spec, volume).unwrap_or(&spec.place),
+                    ..Request::for_service(project, spec, volume)
+                },
                 affinity::rivals(affinity::services_of(cluster, project), project, spec),
             ),
             // A one-off container has the rules of its service, but is no replica of it.
@@ -179,8 +182,7 @@ pub(super) fn host_port_clash(
 ) -> Option<NodeMismatch> {
     let wanted = container.host_ports();
     wanted.first()?;
-    let is_wanted =
-        |port: &Port| wanted.iter().any(|own| (own.number, own.protocol) == (port.number, port.protocol));
+    let is_wanted = |port: &Port| wanted.iter().any(|own| own.is_same_as(port));
     let holder = cluster.allocs_on(node).filter(|alloc| alloc.is_live()).find(|alloc| {
         cluster
             .runnables

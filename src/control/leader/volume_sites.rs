@@ -8,14 +8,14 @@ use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use mill_fsm::volume::Volume;
-use mill_fsm::{Cluster, Runnable};
-use mill_model::spec::{VolumeMount, VolumeUser};
+use mill_fsm::{Cluster, Runnable, StepState};
+use mill_model::spec::{Place, VolumeMount, VolumeUser};
 use mill_model::{
-    ContainerSpec, NodeId, ProjectName, ProjectSpec, Resources, VolumeId, Workload, WorkloadName,
+    ContainerSpec, NodeId, ProjectName, ProjectSpec, Resources, ServiceSpec, VolumeId, Workload, WorkloadName,
 };
 use mill_scheduler::{CandidateNodes, NodeView, Request, VolumeSite, excluded};
 
-use super::{MirrorRoom, affinity};
+use super::{MirrorRoom, affinity, meets_constraints};
 
 /// The nodes of volumes: those of the state, and those that a decision or a forecast has added to it.
 pub(super) struct VolumeSites<'a> {
@@ -239,4 +239,20 @@ fn anonymous_site<'a>(
         user: None,
         is_in_transfer: false,
     })
+}
+
+/// Returns the rules of a failed deploy, if a service's volume has moved to a node that only they allow. A rollback doesn't move
+/// data, so the earlier version must start there.
+pub(super) fn rollback_rules<'a>(
+    cluster: &'a Cluster,
+    service: &Workload,
+    earlier: &ServiceSpec,
+    volume: Option<VolumeSite<'_>>,
+) -> Option<&'a [Place]> {
+    let node = cluster.nodes.get(&volume?.node)?;
+    let deploy = cluster.active_deploy(&service.project)?;
+    let is_rolling_back = deploy.steps.get(&service.name)?.state == StepState::RollingBack;
+    let rules = &deploy.target.service(&service.name)?.place;
+    (is_rolling_back && !meets_constraints(node, &earlier.place) && meets_constraints(node, rules))
+        .then_some(rules)
 }

@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
+use mill_fsm::timeline::Observation;
 use mill_fsm::transfer::{Transfer, TransferKind, TransferState, TransferStep};
 use mill_fsm::{DataCommand, DataRefusal, Rejected};
 use mill_model::VolumeId;
 use mill_model::spec::Place;
 
-use super::super::transfers::{due_moves, new_transfer};
+use super::super::mirrors::REPLACE_AFTER;
+use super::super::transfers::{due_moves, group_of, new_transfer};
 use super::volumes::{deploy, mounting, three_nodes};
 use super::*;
 use crate::prefetch::PrefetchState;
@@ -103,6 +105,19 @@ fn drain_tries_the_next_node_after_a_failure_and_ends_its_moves_with_itself() {
 }
 
 #[test]
+fn drain_chooses_another_node_when_the_new_one_stays_down() {
+    let mut world = drained();
+    world.down.insert(NodeId(2));
+    let down = Observation::NodeDown { node: NodeId(2), since: world.now, projects: BTreeMap::new() };
+    world.apply(Command::Observe(down)).unwrap();
+    for (time, to) in [(REPLACE_AFTER / 2, 2), (REPLACE_AFTER / 2, 3)] {
+        world.pass(time);
+        rest(&mut world);
+        assert_eq!(active(&world).to, NodeId(to));
+    }
+}
+
+#[test]
 fn volume_whose_user_belongs_on_its_node_stays_and_says_why() {
     let mut world = three_nodes();
     let place = vec![Place::Node { name: "node-3".parse().unwrap() }];
@@ -127,4 +142,29 @@ fn restore_for_a_lost_node_fails_if_the_machine_returns_with_the_data() {
     assert_eq!(world.apply(Command::ResetVolume(id())), Err(DataRefusal::InTransfer(id()).into()));
     world.apply(Command::AdoptVolume { id: id(), node: NodeId(3) }).unwrap();
     assert!(matches!(world.cluster.transfers[&restore.id].state, TransferState::Failed { .. }));
+}
+
+#[test]
+fn rollback_starts_the_earlier_version_where_the_failed_deploy_has_taken_the_volume() {
+    let on = |node: &str, image: &str| {
+        let mut spec = mounting("a", &["x"], false);
+        spec.container.image = service("a", image, 1, &[]).container.image;
+        spec.place = vec![Place::Node { name: node.parse().unwrap() }];
+        spec
+    };
+    let mut world = three_nodes();
+    deploy(&mut world, vec![on("node-1", "old")]);
+    world.fails.push(("new", Failure::Exited { code: 1 }));
+    let failing = world.begin(&project("shop", vec![on("node-2", "new")], vec![]), DeployKind::Deploy);
+    rest(&mut world);
+
+    let group = (id().project, group_of(&world.cluster, &id()));
+    let kind = TransferKind::Move { from: NodeId(1), is_for_drain: false };
+    let transfer = new_transfer(world.cluster.next_transfer(world.cluster.time), group, NodeId(2), kind);
+    world.apply(DataCommand::BeginTransfer(transfer).into()).unwrap();
+    let complete = pause(&mut world);
+    step(&mut world, complete).unwrap();
+    world.settle("shop/a");
+    assert_eq!(world.outcome(failing), Outcome::Failed);
+    assert_eq!((world.spread("shop/a"), world.images("shop/a")), ([(2, 1)].into(), vec!["old".to_owned()]));
 }
