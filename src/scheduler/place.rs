@@ -18,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use mill_model::node::ZONE;
+use mill_model::ports::Port;
 use mill_model::spec::Place;
 use mill_model::{NodeId, PlacementPolicy, Resources, WorkloadName};
 
@@ -266,11 +267,12 @@ impl<'a> CandidateNodes<'a> {
                 NodeMismatch::Volume { volume: volume.clone(), node: node.name.clone(), is_removed: false };
             self.close(|other| (other != at).then(|| home.clone()));
         }
-        if self.request.has_host_ports {
+        if !self.request.host_ports.is_empty() {
             self.close(|other| (other == at).then_some(NodeMismatch::HostPorts { by: None }));
         }
         node.free = node.free.minus(wanted);
         node.residents.add_replica(&self.request);
+        node.new_host_ports.extend_from_slice(self.request.lasting_host_ports());
         node.previews += u32::from(self.request.is_preview);
         node.count_devices(self.request.devices, u32::saturating_sub);
         Ok(node.id)
@@ -295,6 +297,10 @@ impl<'a> CandidateNodes<'a> {
 
     /// Unlike the other constraints, these change with each placement.
     fn conflict(&self, nodes: &[NodeView<'_>], at: usize) -> Option<NodeMismatch> {
+        let is_taken = |port: &Port| nodes[at].new_host_ports.iter().any(|other| other.is_same_as(port));
+        if self.request.lasting_host_ports().iter().any(is_taken) {
+            return Some(NodeMismatch::HostPorts { by: None });
+        }
         affinity::conflict(&nodes[at], &self.request, self.counts[at])
     }
 
@@ -343,6 +349,7 @@ impl<'a> CandidateNodes<'a> {
             nodes[from].residents.remove_replica(project, service);
         }
         nodes[to].residents.add_replica(&self.request);
+        nodes[to].new_host_ports.extend_from_slice(self.request.lasting_host_ports());
         for group in &self.groups[from * self.levels..][..self.levels] {
             self.counts[*group] -= 1;
         }

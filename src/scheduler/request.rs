@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use mill_model::limits::PREVIEWS_PER_NODE_MAX;
 use mill_model::names::VolumeName;
+use mill_model::ports::Port;
 use mill_model::spec::{DeviceRequest, NodeMount, Place};
 use mill_model::{
     AllocId, ContainerSpec, Labels, NodeId, NodeName, ProjectName, Resources, ServiceSpec, WorkloadName,
@@ -34,6 +35,8 @@ pub struct NodeView<'a> {
     /// Numbers of its free devices, by kind.
     pub free_devices: BTreeMap<&'a str, u32>,
     pub residents: Residents,
+    /// The host ports of the replicas that were placed with this view. The state doesn't know those yet.
+    pub new_host_ports: Vec<Port>,
 }
 
 impl NodeView<'_> {
@@ -84,8 +87,8 @@ pub struct Request<'a> {
     pub ties: Option<&'a VolumeName>,
     pub mounts: &'a [NodeMount],
     pub devices: &'a [DeviceRequest],
-    /// True if it binds ports of its node, so that a node takes only one replica.
-    pub has_host_ports: bool,
+    /// The ports of its node that it binds. With any, a node takes only one replica.
+    pub host_ports: &'a [Port],
     pub is_preview: bool,
     /// `None` if other replicas don't matter, as for a sidecar, which follows its owner.
     pub member: Option<Member<'a>>,
@@ -95,7 +98,6 @@ impl<'a> Request<'a> {
     pub fn new(container: &'a ContainerSpec, place: &'a [Place], volume: Option<VolumeSite<'a>>) -> Self {
         let (mounts, devices) = (&container.options.mounts, &container.options.cdi_devices);
         let ties = container.persistent_volumes().next().map(|volume| &volume.name);
-        let has_host_ports = !container.host_ports().is_empty();
         Self {
             resources: container.reservation(),
             place,
@@ -103,7 +105,7 @@ impl<'a> Request<'a> {
             ties,
             mounts,
             devices,
-            has_host_ports,
+            host_ports: container.host_ports(),
             is_preview: container.options.preview,
             member: None,
         }
@@ -116,6 +118,11 @@ impl<'a> Request<'a> {
     ) -> Self {
         let member = Member { project, service: Some(&spec.name), stops_first: spec.stops_first() };
         Self { member: Some(member), ..Self::new(&spec.container, &spec.place, volume) }
+    }
+
+    /// Returns the host ports that it keeps from other services. A task has its ports only for a while.
+    pub(crate) fn lasting_host_ports(&self) -> &'a [Port] {
+        if self.member.is_some_and(|member| member.service.is_some()) { self.host_ports } else { &[] }
     }
 
     /// Subjects it to the affinity rules of a project. `service` is `None` for a task.

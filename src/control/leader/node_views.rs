@@ -35,6 +35,7 @@ pub(super) fn views_without<'a>(
         mounts: &node.facts.offer.mounts,
         free_devices: free_devices(cluster, node),
         residents: Residents::default(),
+        new_host_ports: vec![],
     });
     let mut nodes: Vec<_> = nodes.collect();
     affinity::track_all(cluster, &mut nodes);

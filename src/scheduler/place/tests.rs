@@ -42,6 +42,7 @@ fn views(machines: &[Machine]) -> Vec<NodeView<'_>> {
         previews: 0,
         is_primary: true,
         residents: Default::default(),
+        new_host_ports: vec![],
         free_devices: Default::default(),
         mounts: Default::default(),
     });
@@ -70,7 +71,7 @@ fn replicas_of_a_service_spread_first_and_load_second() {
         volume: None,
         ties: None,
         devices: Default::default(),
-        has_host_ports: false,
+        host_ports: &[],
         member: None,
         is_preview: false,
         mounts: Default::default(),
@@ -101,7 +102,7 @@ fn single_replicas_of_many_services_fill_all_nodes_alike() {
         volume: None,
         ties: None,
         devices: Default::default(),
-        has_host_ports: false,
+        host_ports: &[],
         member: None,
         is_preview: false,
         mounts: Default::default(),
@@ -127,7 +128,7 @@ fn replicas_spread_over_zones_before_they_spread_over_their_nodes() {
             volume: None,
             ties: None,
             devices: Default::default(),
-            has_host_ports: false,
+            host_ports: &[],
             member: None,
             is_preview: false,
             mounts: Default::default(),
@@ -154,7 +155,7 @@ fn what_is_in_a_zone_counts_though_its_node_takes_no_more() {
         volume: None,
         ties: None,
         devices: Default::default(),
-        has_host_ports: false,
+        host_ports: &[],
         member: None,
         is_preview: false,
         mounts: Default::default(),
@@ -181,7 +182,7 @@ fn a_refusal_names_every_node_with_its_reason() {
         volume: None,
         ties: None,
         devices: Default::default(),
-        has_host_ports: false,
+        host_ports: &[],
         member: None,
         is_preview: false,
         mounts: Default::default(),
@@ -208,7 +209,7 @@ fn a_refusal_names_every_node_with_its_reason() {
         volume: None,
         ties: None,
         devices: Default::default(),
-        has_host_ports: false,
+        host_ports: &[],
         member: None,
         is_preview: false,
         mounts: Default::default(),
@@ -299,7 +300,7 @@ proptest! {
         place in places(),
         replicas in 0..40_usize,
     ) {
-        let request = Request { resources: resources(100, 64), place: &place, volume: None, ties: None, devices: Default::default(), mounts: Default::default(), has_host_ports: false, member: None, is_preview: false };
+        let request = Request { resources: resources(100, 64), place: &place, volume: None, ties: None, devices: Default::default(), mounts: Default::default(), host_ports: &[], member: None, is_preview: false };
         let mut nodes = views(&machines);
         let mut sites = CandidateNodes::new(&nodes, request, []);
         for _ in 0..replicas {
@@ -322,7 +323,7 @@ proptest! {
         place in places(),
         replicas in 0..40_usize,
     ) {
-        let request = Request { resources: resources(100, 64), place: &place, volume: None, ties: None, devices: Default::default(), mounts: Default::default(), has_host_ports: false, member: None, is_preview: false };
+        let request = Request { resources: resources(100, 64), place: &place, volume: None, ties: None, devices: Default::default(), mounts: Default::default(), host_ports: &[], member: None, is_preview: false };
         let mut nodes = views(&machines);
         let placed = self::place(&mut nodes, request, &[], replicas);
         let counts = counted(&nodes, &request, &placed);
@@ -344,7 +345,7 @@ proptest! {
         place in places(),
         there in proptest::collection::vec(1..12_u64, 0..20),
     ) {
-        let request = Request { resources: resources(100, 64), place: &place, volume: None, ties: None, devices: Default::default(), mounts: Default::default(), has_host_ports: false, member: None, is_preview: false };
+        let request = Request { resources: resources(100, 64), place: &place, volume: None, ties: None, devices: Default::default(), mounts: Default::default(), host_ports: &[], member: None, is_preview: false };
         let mut nodes = views(&machines);
         let there: Vec<u64> = there.into_iter().filter(|id| *id <= nodes.len() as u64).collect();
         let open: Vec<_> = nodes.iter().filter(|node| may_have(node, &request)).cloned().collect();

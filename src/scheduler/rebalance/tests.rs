@@ -48,6 +48,7 @@ impl TestCluster {
             previews: 0,
             is_primary: true,
             residents: Default::default(),
+            new_host_ports: vec![],
             free_devices: Default::default(),
             mounts: Default::default(),
         };
@@ -65,7 +66,7 @@ impl TestCluster {
                 volume: None,
                 ties: None,
                 devices: Default::default(),
-                has_host_ports: false,
+                host_ports: &[],
                 member: None,
                 is_preview: false,
                 mounts: Default::default(),
