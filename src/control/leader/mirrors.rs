@@ -16,7 +16,8 @@ use super::copy_sites::Purpose;
 use super::fetches::want;
 use super::placement::coming_spec;
 use super::standbys::can_take_over;
-use super::transfers::{VolumeGroup, choose_node_with, describe_refusal, group_of, ids_of, pass_over};
+use super::transfers::{VolumeGroup, choose_node_with, group_of, ids_of, pass_over};
+use super::volume_users::describe_refusal;
 use super::{Decision, DownNodes, LeaderInput, mirror_room};
 
 /// The reason for which a node can't have a mirror.

@@ -45,6 +45,7 @@ pub mod standbys;
 pub mod transfers;
 mod trials;
 mod volume_sites;
+mod volume_users;
 
 use std::collections::BTreeMap;
 use std::time::Duration;

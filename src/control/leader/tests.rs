@@ -27,6 +27,7 @@ mod standbys;
 mod tasks;
 mod transfers;
 mod trials;
+mod volume_users;
 mod volumes;
 mod world;
 

@@ -12,19 +12,16 @@ use mill_fsm::transfer::{Transfer, TransferKind, TransferState, TransferStep};
 use mill_fsm::{Cluster, DataCommand};
 use mill_model::limits::{DRAIN_MOVES_MAX, TRANSFERS_MAX, VOLUME_REASON_CHARS_MAX};
 use mill_model::names::VolumeName;
-use mill_model::spec::{Place, VolumeUser};
 use mill_model::text::cut;
-use mill_model::{
-    Bytes, ContainerSpec, NodeId, ProjectName, Timestamp, Timings, TransferId, VolumeId, Workload,
-    WorkloadName,
-};
-use mill_scheduler::{CandidateNodes, NodeView, Request, Unplaceable};
+use mill_model::{Bytes, NodeId, ProjectName, Timestamp, Timings, TransferId, VolumeId, Workload};
+use mill_scheduler::{CandidateNodes, NodeView, Request};
 
 use super::copy_sites::Purpose;
 use super::fetches::want;
 use super::mirrors::{REPLACE_AFTER, replacement_time, switch_target};
 use super::node_views::views_without;
-use super::placement::{DownNodes, coming_spec, drains_volumes};
+use super::placement::{DownNodes, drains_volumes};
+use super::volume_users::{nodes_of_siblings, reserve_users, undeployed_veto};
 use super::{Decision, LeaderInput, MirrorRoom, affinity, disks, mirror_room};
 use crate::prefetch::PrefetchState;
 
@@ -110,6 +107,8 @@ pub(super) fn choose_node_with(
     let has_copies = ids_of((project, volumes)).find_map(node_of_copy);
     let home = ids_of((project, volumes)).find_map(|id| cluster.volumes.get(&id)).map(|volume| volume.node);
     let followers = followers_of(cluster, project, volumes);
+    let siblings = nodes_of_siblings(cluster, project, volumes);
+    let zone = |node: &NodeId| cluster.nodes.get(node).and_then(|it| it.zone());
 
     let (mut fitting, mut reasons) = (vec![], vec![]);
     for node in &mut nodes {
@@ -117,7 +116,10 @@ pub(super) fn choose_node_with(
             Ok(()) => {
                 let lacks_copies = Some(node.id) != has_copies;
                 let site = home.map(|home| purpose.rank(cluster, home, node.id));
-                let rank = (purpose == Purpose::Move && lacks_copies, site, lacks_copies);
+                // The volumes of several replicas spread as the replicas do: over nodes, then over zones.
+                let on_node = siblings.iter().filter(|it| **it == node.id).count();
+                let in_zone = siblings.iter().filter(|it| zone(it) == zone(&node.id)).count();
+                let rank = (purpose == Purpose::Move && lacks_copies, (on_node, in_zone), site, lacks_copies);
                 fitting.push((
                     rank,
                     !has_room(node, &followers),
@@ -165,57 +167,6 @@ pub fn pass_over(is_passed_over: bool) -> Option<String> {
     is_passed_over.then(String::new)
 }
 
-/// Takes the room for all users of some volumes from a node.
-fn reserve_users(
-    cluster: &Cluster,
-    node: &mut NodeView<'_>,
-    project: &ProjectName,
-    volumes: &VolumeGroup,
-) -> Result<(), String> {
-    if let Some(unready) = node.unready {
-        return Err(mill_scheduler::NodeMismatch::Unready(unready).to_string());
-    }
-    let Some(spec) = coming_spec(cluster, project) else { return Ok(()) };
-    let only = std::slice::from_mut(node);
-    let has_named =
-        |container: &ContainerSpec| container.persistent_volumes().any(|it| volumes.contains_key(&it.name));
-    let moved = cluster.anonymous_volumes(project).filter(|(id, ..)| volumes.contains_key(&id.name));
-    let owners: BTreeSet<_> = moved.map(|(.., owner)| &owner.service).collect();
-    let has_directory = |container, place| {
-        cluster
-            .directories_of(project, container, place)
-            .iter()
-            .any(|(id, ..)| volumes.contains_key(&id.name))
-    };
-    let others = spec
-        .workloads()
-        .filter(|(name, container, place)| {
-            (owners.contains(name) || has_directory(container, place)) && !has_named(container)
-        })
-        .map(|(name, container, place)| VolumeUser { name, container, place, replicas: 1 });
-    for user in spec.volume_users().filter(|user| has_named(user.container)).chain(others) {
-        let place = place_after_restore(cluster, project, user);
-        let request = affinity::as_member(Request::new(user.container, &place, None), &spec, user.name);
-        let mut candidates = CandidateNodes::new(only, request, []);
-        for _ in 0..user.replicas.max(1) {
-            candidates.place(only).map_err(|refused| describe_refusal(user.name, &refused))?;
-        }
-    }
-    Ok(())
-}
-
-pub(super) fn describe_refusal(user: &WorkloadName, refused: &Unplaceable) -> String {
-    let reasons: Vec<String> = refused.misfits.values().map(ToString::to_string).collect();
-    format!("can't run {user}: {}", reasons.join(", "))
-}
-
-/// A workload whose directory has lost its node will be pinned to the node that restores it.
-fn place_after_restore(cluster: &Cluster, project: &ProjectName, user: VolumeUser<'_>) -> Vec<Place> {
-    let directories = cluster.directories_of(project, user.container, user.place);
-    let is_lost = directories.iter().any(|(_, volume, _)| !cluster.nodes.contains_key(&volume.node));
-    user.place.iter().filter(|place| !is_lost || !matches!(place, Place::Node { .. })).cloned().collect()
-}
-
 /// Returns the volumes on drained nodes that aren't being moved yet. A drain that leaves volumes still switches mirrors.
 pub fn due_moves(cluster: &Cluster, down: &DownNodes, now: Timestamp, timings: &Timings) -> Vec<DueMove> {
     let is_drained =
@@ -254,6 +205,7 @@ pub fn due_moves(cluster: &Cluster, down: &DownNodes, now: Timestamp, timings: &
                 pass_over(node == volume.node)
                     .or_else(|| failure(node))
                     .or_else(|| follower_veto(cluster, (project, &volumes), node))
+                    .or_else(|| undeployed_veto(cluster, (project, &volumes), node))
             }),
             false => Err("volumes move once all nodes run this version of mill".to_owned()),
         };

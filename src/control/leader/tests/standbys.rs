@@ -5,7 +5,7 @@ use std::time::Duration;
 use mill_fsm::standby::{Standby, StandbyStep};
 use mill_fsm::transfer::{LeftoverKind, TransferKind, TransferState, TransferStep};
 use mill_fsm::{DataCommand, DataRefusal, Rejected};
-use mill_model::spec::StandbyPolicy;
+use mill_model::spec::{Place, StandbyPolicy};
 use mill_model::{ServiceSpec, TransferId, VolumeId};
 
 use super::super::transfers::{group_of, new_transfer};
@@ -172,4 +172,37 @@ fn restore_does_not_replace_the_only_copy_of_a_removed_node() {
     let restore = TransferKind::Restore { backup: "ab".to_owned() };
     assert_eq!(begin(&mut world, 3, restore), Err(DataRefusal::OnlyStandby(ids()[0].clone()).into()));
     begin(&mut world, 2, FAILOVER).unwrap();
+}
+
+#[test]
+fn copy_stays_while_its_node_is_drained_together_with_its_volume() {
+    let mut world = synced();
+    let before = standby(&world);
+    world.apply(Command::DrainNodes([1, 2].map(NodeId).into())).unwrap();
+    rest(&mut world);
+    assert_eq!(world.cluster.transfer_of(&ids()[0]).unwrap().to, NodeId(3));
+    assert_eq!(standby(&world), before);
+}
+
+#[test]
+fn copy_makes_way_for_the_data_of_a_rival() {
+    let mut world = synced();
+    let place = vec![Place::ApartFrom { service: "a".parse().unwrap() }];
+    deploy(&mut world, vec![database(None), ServiceSpec { place, ..mounting("b", &["other"], false) }]);
+    assert_eq!(world.spread("shop/b"), [(3, 1)].into());
+
+    world.apply(Command::DrainNode { node: NodeId(3), drains: true }).unwrap();
+    rest(&mut world);
+    let moving = |world: &World| world.cluster.active_transfers().next().unwrap().clone();
+    let id = moving(&world).id;
+    world.apply(DataCommand::AdvanceTransfer(id, TransferStep::Copied(Bytes(1))).into()).unwrap();
+    rest(&mut world);
+    let TransferState::Paused { at } = moving(&world).state else { panic!("{:?}", moving(&world)) };
+    let complete = TransferStep::Complete { paused_at: Some(at), bytes: Bytes(1) };
+    world.apply(DataCommand::AdvanceTransfer(id, complete).into()).unwrap();
+
+    world.apply(Command::DrainNode { node: NodeId(3), drains: false }).unwrap();
+    world.apply(DataCommand::Standby(ids().into(), StandbyStep::Connect).into()).unwrap();
+    rest(&mut world);
+    assert_eq!((world.spread("shop/b"), standby(&world).node), ([(2, 1)].into(), NodeId(3)));
 }

@@ -1,0 +1,112 @@
+//! Tests that a drain takes a volume to a node on which all that depends on it can start.
+
+use mill_fsm::DataCommand;
+use mill_fsm::transfer::{TransferState, TransferStep};
+use mill_model::ports::Port;
+use mill_model::spec::{AnonymousVolume, NetworkMode, Place};
+
+use super::sidecars::{owner, sidecar};
+use super::volumes::mounting;
+use super::*;
+
+fn deploy(world: &mut World, name: &str, services: Vec<ServiceSpec>) {
+    let watched = format!("{name}/{}", services[0].name);
+    let id = world.begin(&project(name, services, vec![]), DeployKind::Deploy);
+    world.settle(&watched);
+    assert_eq!(world.outcome(id), Outcome::Succeeded);
+}
+
+/// Drains nodes together, and completes the moves.
+fn drain(world: &mut World, nodes: &[u64]) {
+    world.apply(Command::DrainNodes(nodes.iter().copied().map(NodeId).collect())).unwrap();
+    loop {
+        while world.decide() | world.work() {}
+        let Some(transfer) = world.cluster.active_transfers().next().cloned() else { return };
+        let step = match transfer.state {
+            TransferState::Paused { at } => TransferStep::Complete { paused_at: Some(at), bytes: Bytes(1) },
+            _ => TransferStep::Copied(Bytes(1)),
+        };
+        world.apply(DataCommand::AdvanceTransfer(transfer.id, step).into()).unwrap();
+    }
+}
+
+fn on_host(mut spec: ServiceSpec) -> ServiceSpec {
+    spec.container.options.network.mode = NetworkMode::Host;
+    spec.container.ports =
+        vec![Port { name: None, number: 7000.try_into().unwrap(), protocol: Default::default() }];
+    spec
+}
+
+/// Two nodes, each with a service that binds the same port. Then two new ones join, of which the first is much larger.
+fn with_same_port(spec: &ServiceSpec) -> World {
+    let mut world = World::new();
+    world.join(2, 1024, &[]);
+    for name in ["one", "two"] {
+        deploy(&mut world, name, vec![on_host(spec.clone())]);
+    }
+    world.join(3, 65536, &[]);
+    world.join(4, 1024, &[]);
+    world
+}
+
+#[test]
+fn services_with_the_same_host_port_go_to_different_nodes() {
+    for spec in [service("a", "a", 1, &[]), mounting("a", &["data"], false)] {
+        let mut world = with_same_port(&spec);
+        drain(&mut world, &[1, 2]);
+        let mut nodes = ["one/a", "two/a"].map(|name| Vec::from_iter(world.spread(name).into_keys()));
+        nodes.sort_unstable();
+        assert_eq!(nodes, [[3], [4]]);
+    }
+}
+
+#[test]
+fn replicas_take_their_anonymous_volumes_to_different_zones() {
+    for place in [vec![Place::MaxPerNode { replicas: 1 }], vec![]] {
+        let mut world = World::new();
+        world.join(2, 1024, &[]);
+        let mut spec = ServiceSpec { place, ..service("db", "db", 2, &[]) };
+        spec.container.options.anonymous_volumes =
+            vec![AnonymousVolume { path: "/data".to_owned(), copy: true, size: None }];
+        deploy(&mut world, "shop", vec![spec]);
+
+        world.join(3, 65536, &[("zone", "a")]);
+        world.join(4, 8192, &[("zone", "a")]);
+        world.join(5, 1024, &[("zone", "b")]);
+        drain(&mut world, &[1, 2]);
+        assert_eq!((world.spread("shop/db"), world.cluster.volumes.len()), ([(3, 1), (5, 1)].into(), 2));
+    }
+}
+
+#[test]
+fn volume_obeys_the_constraints_of_the_services_in_its_users_network() {
+    let in_europe = || vec![Place::Label { label: "eu".to_owned(), is: "yes".to_owned() }];
+    for (with_volume, with_rule) in [(0, 1), (1, 0)] {
+        let mut world = World::new();
+        world.label(1, &[("eu", "yes")], &[]);
+        let mut pair = vec![owner("vpn", 1), sidecar("app")];
+        pair[with_volume].container.volumes = mounting("a", &["data"], false).container.volumes;
+        pair[with_rule].place = in_europe();
+        deploy(&mut world, "shop", pair);
+
+        world.join(2, 65536, &[]);
+        world.join(3, 1024, &[("eu", "yes")]);
+        drain(&mut world, &[1]);
+        assert_eq!(world.spread("shop/app"), [(3, 1)].into());
+    }
+}
+
+#[test]
+fn volume_of_an_undeployed_project_obeys_its_last_constraints() {
+    let mut world = World::new();
+    world.label(1, &[("eu", "yes")], &[]);
+    let place = vec![Place::Label { label: "eu".to_owned(), is: "yes".to_owned() }];
+    deploy(&mut world, "shop", vec![ServiceSpec { place, ..mounting("a", &["data"], false) }]);
+    world.begin(&project("shop", vec![], vec![]), DeployKind::Undeploy);
+    world.settle("shop/a");
+
+    world.join(2, 65536, &[]);
+    world.join(3, 1024, &[("eu", "yes")]);
+    drain(&mut world, &[1]);
+    assert!(world.cluster.volumes.values().map(|volume| volume.node).eq([NodeId(3)]));
+}
