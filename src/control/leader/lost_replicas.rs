@@ -1,7 +1,7 @@
 //! Ends lost replicas of stop-first services where that is safe, so that they are replaced like any replica that has ended.
 //!
-//! A lost replica may still run on a node that is only cut off. It is abandoned if its lease has expired, or if its service runs
-//! several replicas that nothing tells apart. All others wait for their node.
+//! A lost replica may still run on a node that is only cut off. It is abandoned if its lease has expired, if its service runs
+//! several replicas that nothing tells apart, or if it only waited for sidecars that have ended. All others wait for their node.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -67,6 +67,7 @@ pub fn is_given_up_when_lost(cluster: &Cluster, alloc: &Alloc) -> bool {
     let replicas = stored_target(cluster, &alloc.workload).map_or(0, |target| target.replicas);
     spec.container.options.lease
         || is_interchangeable(cluster, spec, replicas) && Sidecars::of(cluster, &alloc.workload).is_empty()
+        || !spec.stops_first() && Sidecars::of(cluster, &alloc.workload).have_released(alloc)
 }
 
 /// Returns true if one more replica of a stop-first service does no harm: several run anyway, and none has data or knows its index.

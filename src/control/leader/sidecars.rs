@@ -87,6 +87,14 @@ impl<'a> Sidecars<'a> {
         })
     }
 
+    /// Returns true if some of them must never run twice, and all of those have ended beside this replica, as after a failover of
+    /// their volumes.
+    pub(super) fn have_released(&self, owner: &Alloc) -> bool {
+        let mut once = self.all.iter().filter(|it| stops_first(self.cluster, &it.workload)).peekable();
+        let is_beside = |alloc: &Arc<Alloc>| alloc.is_live() && alloc.network_of.as_ref() == Some(&owner.id);
+        once.peek().is_some() && once.all(|it| !self.cluster.allocs_of(&it.workload).any(is_beside))
+    }
+
     /// Returns true if a replica must be replaced: it has another version of a sidecar, or one can't run on its node.
     pub(super) fn displace(&self, owner: &Alloc) -> bool {
         self.all.iter().any(|sidecar| match sidecar.beside(self.cluster, owner) {

@@ -61,7 +61,8 @@ impl<'a> Layout<'a> {
             spec.container.persistent_volumes().next().is_some()
                 || spec.container.has_anonymous_volumes() && owner.replicas <= 1
         };
-        let is_fenced = all().any(has_volume);
+        let is_fenced = has_volume(owner)
+            || !owner.stops_first() && all().skip(1).filter(|it| it.stops_first()).all(has_volume);
         let runs_once =
             owner.update.order == UpdateOrder::StopFirst || all().skip(1).any(ServiceSpec::stops_first);
         let is_given_up = all().all(|spec| spec.container.options.lease)

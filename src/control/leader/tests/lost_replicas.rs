@@ -6,6 +6,8 @@ use mill_model::template::{Part, Template};
 use mill_model::{AllocId, ProjectSpec};
 
 use super::super::availability::{Layout, Obstacle};
+use super::sidecars::{owner, sidecar};
+use super::volumes::{mounting, three_nodes};
 use super::*;
 use crate::leases::{assign, may_renew};
 
@@ -99,4 +101,26 @@ fn holder_of_a_lease_is_replaced_if_only_the_leader_cannot_reach_it() {
     world.unreached.insert(node);
     assert_eq!(healthy_after(&mut world, grace()), 1);
     assert_ne!(world.healthy("shop/web"), [first]);
+}
+
+#[test]
+fn owner_follows_the_failover_of_its_sidecars_volume_unless_it_stops_first() {
+    for (order, wanted) in [(UpdateOrder::StartFirst, 1), (UpdateOrder::StopFirst, 0)] {
+        let (mut owner, mut sidecar) = (owner("vpn", 1), sidecar("app"));
+        owner.update.order = order;
+        sidecar.container.volumes = mounting("app", &["files"], false).container.volumes;
+        sidecar.disposable = vec!["/files".to_owned()];
+        sidecar.update.order = UpdateOrder::StopFirst;
+        let mut world = three_nodes();
+        world.begin(&project("shop", vec![owner, sidecar], vec![]), DeployKind::Deploy);
+        world.settle("shop/app");
+
+        let voters = world.cluster.nodes.keys().copied().collect();
+        let losses = Layout::new(&world.cluster, &world.down).losses(&voters);
+        assert_eq!(losses.is_empty(), wanted == 1, "{losses:?}");
+
+        world.down.extend(world.spread("shop/app").into_keys().map(NodeId));
+        healthy_after(&mut world, grace());
+        assert_eq!(world.healthy("shop/app").len(), wanted, "{order:?}");
+    }
 }
