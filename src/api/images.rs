@@ -97,6 +97,18 @@ pub struct Images {
     pub copies_wanted: usize,
     /// By name, the newest first.
     pub images: Vec<Image>,
+    /// The deployed images of registries of which nodes keep a copy.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub registry_copies: Vec<RegistryCopy>,
+}
+
+/// The nodes that keep a copy of an image from a registry.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RegistryCopy {
+    /// Its name with its digest.
+    pub image: ImageRef,
+    /// Nodes that have it and are up.
+    pub nodes: Vec<NodeName>,
 }
 
 /// One version of an image.

@@ -1,9 +1,9 @@
-//! Shows the images that were pushed to the cluster.
+//! Shows the images that were pushed to the cluster, and its copies of those from registries.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use mill_api::images::Image;
+use mill_api::images::{Image, RegistryCopy};
 use mill_control::leader::DownNodes;
 use mill_fsm::Cluster;
 use mill_fsm::image::PushedImage;
@@ -29,6 +29,16 @@ pub fn images(cluster: &Cluster, down: &DownNodes) -> Vec<Image> {
         used_by: users.remove(id).into_iter().flatten().collect(),
     };
     all.into_iter().map(show).collect()
+}
+
+/// Leaves out the images that no running node has.
+pub fn registry_copies(cluster: &Cluster, down: &DownNodes) -> Vec<RegistryCopy> {
+    let show = |image: ImageRef| {
+        let holders = cluster.holders_of(&image);
+        let up = holders.difference(down).filter_map(|node| cluster.nodes.get(node));
+        RegistryCopy { image, nodes: up.map(|node| node.facts.name.clone()).collect() }
+    };
+    cluster.deployed_registry_images().into_iter().map(show).filter(|copy| !copy.nodes.is_empty()).collect()
 }
 
 /// Says why no node can give an image now. `None` if one can.

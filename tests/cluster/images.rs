@@ -1,10 +1,13 @@
 //! Images that were pushed to the cluster outlive a node, and leave no bytes behind.
 
 use mill_api::images::{BlobPosition, Image, PushRequest};
+use mill_api::nodes::RemoveQuery;
 use mill_api::{Api, ClientError, Code};
+use mill_cli::Exit;
 use mill_drivers::images::Blob;
 use mill_model::{ImageId, Workload};
 
+use super::client::{Client, run_test};
 use super::machine::TestNode;
 use super::test_cluster::TestCluster;
 use super::until;
@@ -119,4 +122,47 @@ async fn deploy_names_the_node_that_died_with_the_only_copy() {
         api.images().await.ok().filter(|all| all.images[0].nodes.len() > 1).ok_or_else(String::new)
     })
     .await;
+}
+
+#[test]
+fn leaving_nodes_hand_over_their_only_copy_or_ask() {
+    run_test(async || {
+        let town = TestCluster::with_cluster(3, 92).await;
+        let obstacles = [1, 2].map(|node| town.machines[node].data().join("images"));
+        for obstacle in &obstacles {
+            std::fs::write(obstacle, "").unwrap();
+        }
+        send(&town.machines[0].api(), usize::MAX).await;
+        finish(&town.machines[0].api()).await;
+        let root = Client::on_node(&town.machines[0]);
+
+        // The others can't store it.
+        let text = root.expect("drain node-1 --deadline 5s", Exit::Failed).await;
+        assert!(text.contains("still on node-1: the image shop/web"), "{text}");
+        let text = root.expect("leave --deadline 5s", Exit::Usage).await;
+        assert!(text.contains("push them again:\n  shop/web:v1"), "{text}");
+        for line in ["remove node-1", "remove node-1 node-2 --yes"] {
+            assert!(
+                root.expect(line, Exit::Refused).await.contains("no other node has an image of shop/web")
+            );
+        }
+        assert!(
+            town.machines[0]
+                .api()
+                .remove_node(&"node-1".parse().unwrap(), RemoveQuery::default())
+                .await
+                .is_err()
+        );
+
+        // No node is ready for it.
+        let text = root.expect("drain node-1 node-2 node-3", Exit::Failed).await;
+        assert!(text.contains("node-1 still has an image"), "{text}");
+        root.expect("leave", Exit::Usage).await;
+
+        std::fs::remove_file(&obstacles[1]).unwrap();
+        root.expect("resume node-3", Exit::Ok).await;
+        root.expect("leave", Exit::Ok).await;
+        let image = copies(&town.machines[2].api(), 1, 0).await;
+        assert_eq!(image.nodes[0].as_str(), "node-3");
+    });
 }

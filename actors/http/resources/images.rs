@@ -28,7 +28,12 @@ pub(crate) fn serve(router: &mut Router) {
 async fn list(Call { server, cluster, .. }: Call) -> Answer<Images> {
     let down = server.down();
     let copies_wanted = cluster.image_keepers(&down).len().clamp(1, IMAGE_COPIES);
-    Ok(Images { platform: platform(), copies_wanted, images: mill_views::images::images(&cluster, &down) })
+    Ok(Images {
+        platform: platform(),
+        copies_wanted,
+        images: mill_views::images::images(&cluster, &down),
+        registry_copies: mill_views::images::registry_copies(&cluster, &down),
+    })
 }
 
 async fn push(

@@ -2,10 +2,11 @@
 
 mod domains;
 mod images;
+mod last_copies;
+mod losses;
 mod mirrors;
 mod removal;
 mod replacements;
-mod volume_loss;
 
 use std::time::Duration;
 
@@ -20,6 +21,7 @@ use mill_api::{Api, ApiError, Code};
 use mill_model::{NodeName, Workload};
 use tokio::time::{Instant, sleep};
 
+use self::losses::Losses;
 pub(crate) use self::removal::{RemoveArgs, remove};
 use self::removal::{routes_for_reminder, tell_removed};
 use crate::connection::ConnectionArgs;
@@ -87,7 +89,7 @@ pub(crate) struct LeaveArgs {
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     deadline: Option<Duration>,
 
-    /// Skip the confirmation for volumes that exist only on this node
+    /// Skip the confirmation for volumes and images that exist only on this node
     #[arg(short, long)]
     yes: bool,
 
@@ -105,29 +107,26 @@ pub(crate) async fn drain(ui: &mut Ui<'_>, api: &Api, args: &DrainArgs) -> Resul
         all => api.call(DRAIN_SEVERAL, &(), &DrainRequest { nodes: all.to_vec() }).await?,
     };
     if args.detach {
-        return tell(ui, &args.nodes, nodes.into_iter().map(|node| (node, "is draining")));
+        return tell(ui, &args.nodes, nodes.into_iter().map(|node| (node, "is draining".to_owned())));
     }
 
     let mut drained = vec![];
     for Node { name, .. } in &nodes {
         match empty(ui, api, name, time_left()).await? {
             // Several nodes are drained in order to remove them.
-            DrainOutcome::Nothing { keeps_volume: true, .. } if nodes.len() > 1 => {
-                return Err(CliError::new(Exit::Failed, format!("{name} still has a volume"))
+            DrainOutcome::Nothing { keeps: Some(data @ (Kept::Volume | Kept::Image)), .. }
+                if nodes.len() > 1 =>
+            {
+                return Err(CliError::new(Exit::Failed, format!("{name} still has {}", data.describe()))
                     .because("no other node can take it; the drain continues")
                     .hint(
                         "remove the obstacle, and run the command again; `mill resume` cancels the drain",
                     ));
             }
-            DrainOutcome::Nothing { node, keeps_volume: true, .. } => {
-                drained.push((*node, "is drained, but still has a volume"));
+            DrainOutcome::Nothing { node, keeps: Some(data) } => {
+                drained.push((*node, format!("is drained, but still has {}", data.describe())));
             }
-            DrainOutcome::Nothing { node, keeps_mirror, .. } => {
-                drained.push((
-                    *node,
-                    if keeps_mirror { "is drained, but still has a mirror" } else { "is empty" },
-                ));
-            }
+            DrainOutcome::Nothing { node, keeps: None } => drained.push((*node, "is empty".to_owned())),
             DrainOutcome::Some => {
                 return Err(CliError::new(Exit::Failed, format!("{name} isn't empty yet"))
                     .because("the deadline has passed; the drain continues")
@@ -147,7 +146,7 @@ pub(crate) async fn resume(ui: &mut Ui<'_>, api: &Api, args: &ResumeArgs) -> Res
     }
     let mut resumed = vec![];
     for name in &args.nodes {
-        resumed.push((api.resume_node(name).await?, "is schedulable"));
+        resumed.push((api.resume_node(name).await?, "is schedulable".to_owned()));
     }
     tell(ui, &args.nodes, resumed)
 }
@@ -181,8 +180,10 @@ pub(crate) async fn leave(ui: &mut Ui<'_>, api: &Api, args: &LeaveArgs) -> Resul
             );
         }
     }
-    let yes = args.yes || ui.asks.is_none();
-    volume_loss::confirm(ui, api, &name, yes).await.map_err(|error| CliError {
+    let losses = Losses::find(api, std::slice::from_ref(&name)).await?;
+    // A volume is found again if the machine returns, so a script may go on. The server refuses the loss of an image only without `force`.
+    let yes = args.yes || ui.asks.is_none() && losses.reachable_image().is_none();
+    losses.confirm(ui, yes).map_err(|error| CliError {
         hint: Some(format!(
             "{name} is still a member, and drained; `mill resume {name}` makes it schedulable again"
         )),
@@ -205,16 +206,19 @@ pub(crate) async fn leave(ui: &mut Ui<'_>, api: &Api, args: &LeaveArgs) -> Resul
 /// Returns the error for a node that isn't empty yet. It must be an error, so that `mill drain node-2 && reboot`
 /// doesn't reboot the node too early.
 fn left_to_itself(node: &NodeName, all: &[NodeName]) -> CliError {
-    let all: Vec<&str> = all.iter().map(NodeName::as_str).collect();
     CliError::new(Exit::Interrupted, format!("{node} isn't empty yet; the drain continues"))
-        .hint(format!("to cancel the drain, run `mill resume {}`", all.join(" ")))
+        .hint(format!("to cancel the drain, run `mill resume {}`", joined(all)))
+}
+
+fn joined(names: &[NodeName]) -> String {
+    names.iter().map(NodeName::as_str).collect::<Vec<_>>().join(" ")
 }
 
 /// The JSON answer is a list if several names were given.
-fn tell<'a>(
+fn tell(
     ui: &mut Ui<'_>,
     names: &[NodeName],
-    results: impl IntoIterator<Item = (Node, &'a str)>,
+    results: impl IntoIterator<Item = (Node, String)>,
 ) -> Result<(), CliError> {
     if !ui.json {
         return results.into_iter().try_for_each(|(node, what)| ui.say(&format!("{} {what}", node.name)));
@@ -229,12 +233,29 @@ fn tell<'a>(
 enum DrainOutcome {
     Nothing {
         node: Box<Node>,
-        keeps_mirror: bool,
-        keeps_volume: bool,
+        keeps: Option<Kept>,
     },
     /// Something runs there, and the time is over.
     Some,
     Interrupted,
+}
+
+/// Data that no other node can take.
+#[derive(Clone, Copy)]
+enum Kept {
+    Volume,
+    Image,
+    Mirror,
+}
+
+impl Kept {
+    const fn describe(self) -> &'static str {
+        match self {
+            Self::Volume => "a volume",
+            Self::Image => "an image",
+            Self::Mirror => "a mirror",
+        }
+    }
 }
 
 /// Waits until nothing runs on a node, and says what is left meanwhile.
@@ -248,9 +269,10 @@ async fn empty(
     let mut interrupted = std::pin::pin!(interrupted());
     let (mut said, mut said_at) = (String::new(), Some(begun));
     loop {
-        match look(api, name).await {
-            Ok(Contents { node, allocs: left, volumes, mirrored, images, down }) => {
-                let reasons = || stuck(&volumes).chain(mirrors::staying(&mirrored));
+        match look(api, name, begun.elapsed()).await {
+            Ok(Contents { node, allocs: left, volumes, mirrored, last_copies, images, down }) => {
+                let data = || stuck(&volumes, &node).chain(last_copies.iter().cloned());
+                let reasons = || data().chain(images.staying.clone()).chain(mirrors::staying(&mirrored));
                 let moving = volumes.iter().filter_map(|it| {
                     let trouble = it.stuck.as_ref().map(|reason| format!("; {reason}")).unwrap_or_default();
                     let to = it.moving_to.as_ref()?;
@@ -262,14 +284,15 @@ async fn empty(
                     &allocs
                         .chain(moving)
                         .chain(mirrors::leaving(&mirrored))
-                        .chain(images)
+                        .chain(images.leaving.clone())
                         .collect::<Vec<_>>(),
                 );
                 if names.is_empty() {
                     reasons().try_for_each(|reason| ui.say(&reason))?;
-                    let keeps_mirror = mirrors::staying(&mirrored).next().is_some();
-                    let keeps_volume = stuck(&volumes).next().is_some();
-                    return Ok(DrainOutcome::Nothing { node: Box::new(node), keeps_mirror, keeps_volume });
+                    let keeps = (data().next().map(|_| Kept::Volume))
+                        .or_else(|| images.staying.first().map(|_| Kept::Image))
+                        .or_else(|| mirrors::staying(&mirrored).next().map(|_| Kept::Mirror));
+                    return Ok(DrainOutcome::Nothing { node: Box::new(node), keeps });
                 }
                 if names != said {
                     ui.say(&format!("still on {name}: {names}"))?;
@@ -316,9 +339,14 @@ async fn why(api: &Api, left: &[Alloc]) -> Vec<String> {
     reasons
 }
 
-fn stuck(volumes: &[Volume]) -> impl Iterator<Item = String> {
-    volumes.iter().filter_map(|volume| {
-        Some(format!("  the volume {} stays: {}", volume.id(), volume.stays_because.as_ref()?))
+/// Gives a reason for each volume that isn't leaving. The leader has none for a volume that it can't even try to move.
+fn stuck(volumes: &[Volume], node: &Node) -> impl Iterator<Item = String> {
+    let untried = if node.state == NodeState::Down { "its node is down" } else { "no move has begun" };
+    volumes.iter().filter_map(move |volume| {
+        let has_data_here = volume.moving_to.is_none() && !volume.deleted && volume.cloud.is_none();
+        let untried = if volume.directory.is_some() { "it is a directory of the node" } else { untried };
+        let reason = volume.stays_because.as_deref().or(has_data_here.then_some(untried))?;
+        Some(format!("  the volume {} stays: {reason}", volume.id()))
     })
 }
 
@@ -329,29 +357,34 @@ struct Contents {
     volumes: Vec<Volume>,
     /// The volumes of other nodes of which it has a copy.
     mirrored: Vec<Volume>,
-    /// The images that no node that stays has yet.
-    images: Vec<String>,
+    /// A line for each volume of another node that only this one could recover.
+    last_copies: Vec<String>,
+    images: images::Remaining,
     /// The cluster's nodes that are down.
     down: Vec<NodeName>,
 }
 
-async fn look(api: &Api, name: &NodeName) -> Result<Contents, ClientError> {
+async fn look(api: &Api, name: &NodeName, waited: Duration) -> Result<Contents, ClientError> {
     let gone = || {
         let gone = ApiError::new(Code::NotFound, format!("there is no node `{name}` any more"));
         ClientError::Refused(Box::new(gone))
     };
     let nodes = api.nodes().await?;
     let node = nodes.iter().find(|node| node.name == *name).cloned().ok_or_else(gone)?;
-    let images = images::leaving(&images::list(api).await?, &nodes, name);
+    let images = images::remaining(&images::list(api).await?, &nodes, name, waited);
+    let volumes = api.volumes().await?;
+    let last_copies =
+        volumes.iter().filter(|volume| last_copies::is_only_on(volume, &nodes, std::slice::from_ref(name)));
+    let last_copies = last_copies.map(last_copies::describe).collect();
     let down = nodes.into_iter().filter(|node| node.state == NodeState::Down).map(|node| node.name).collect();
     let allocs = if node.allocs == 0 { vec![] } else { api.allocs(&AllocQuery::default()).await? };
     let mut mine = allocs;
     mine.retain(|alloc| alloc.node == *name && !alloc.phase.is_terminal());
     mine.sort_by(|a, b| (&a.workload, &a.id).cmp(&(&b.workload, &b.id)));
     let (mirrored, mut volumes): (_, Vec<_>) =
-        api.volumes().await?.into_iter().partition(|volume| mirrors::is_on(volume, name));
-    volumes.retain(|volume| volume.node == *name && !volume.node_removed && volume.directory.is_none());
-    Ok(Contents { node, allocs: mine, volumes, mirrored, images, down })
+        volumes.into_iter().partition(|volume| mirrors::is_on(volume, name));
+    volumes.retain(|volume| volume.node == *name && !volume.node_removed);
+    Ok(Contents { node, allocs: mine, volumes, mirrored, last_copies, images, down })
 }
 
 fn list(names: &[String]) -> String {
@@ -365,6 +398,22 @@ fn list(names: &[String]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fixtures;
+
+    #[test]
+    fn node_that_is_down_keeps_its_volume() {
+        let node = Node { state: NodeState::Down, ..fixtures::nodes().remove(0) };
+        let kept = Volume {
+            moving_to: None,
+            stays_because: None,
+            deleted: false,
+            cloud: None,
+            ..fixtures::volumes().remove(2)
+        };
+        let expected = format!("  the volume {} stays: its node is down", kept.id());
+        let volumes = [Volume { deleted: true, ..kept.clone() }, kept];
+        assert!(stuck(&volumes, &node).eq([expected]));
+    }
 
     #[test]
     fn many_names_are_counted() {

@@ -8,9 +8,11 @@ use mill_api::nodes::{Node, NodeKnowledge, NodeState, RemoveQuery, RemovedNode};
 use mill_api::routes::HostRoute;
 use mill_api::{Api, ApiError, Code};
 use mill_model::NodeName;
+use mill_model::limits::RETIRING_CAS_MAX;
 use mill_model::route::ANY_HOST;
 
-use super::{domains, find_all, images, volume_loss};
+use super::losses::Losses;
+use super::{domains, find_all, joined};
 use crate::connection::ConnectionArgs;
 use crate::error::CliError;
 use crate::exit::Exit;
@@ -36,7 +38,7 @@ pub(crate) struct RemoveArgs {
     #[arg(long)]
     force: bool,
 
-    /// Skip the confirmation for volumes that exist only on this node
+    /// Skip the confirmation for volumes and images that exist only on this node
     #[arg(short, long)]
     yes: bool,
 
@@ -60,17 +62,20 @@ pub(crate) async fn remove(
                 return Err(CliError::new(Exit::Failed, "these are all of the cluster's nodes")
                     .hint("add the new nodes first; `mill clean` removes Mill from a machine"));
             }
-            if !args.force {
-                check_empty(api, &nodes, several).await?;
+            if all.iter().filter(|node| node.roles.is_primary()).all(|node| several.contains(&node.name)) {
+                return Err(CliError::new(Exit::Failed, "these are all of the cluster's primaries")
+                    .hint("no node was removed; first add nodes that have the role `primary`"));
             }
             in_order(api, nodes).await
         }
     };
-    for name in &names {
-        // Without a terminal, only a single node is removed unasked, as it always was.
-        let is_unattended = ui.asks.is_none() && args.nodes.len() == 1;
-        volume_loss::confirm(ui, api, name, args.yes || is_unattended).await?;
+    let losses = Losses::find(api, &names).await?;
+    if !args.force && (names.len() > 1 || losses.reachable_image().is_some()) {
+        check_empty(&all, &args.nodes, &losses)?;
     }
+    // Without a terminal, only a single node is removed unasked, as it always was.
+    let is_unattended = ui.asks.is_none() && args.nodes.len() == 1;
+    losses.confirm(ui, args.yes || is_unattended)?;
 
     let is_awaited = |node: &&Node| names.contains(&node.name) && node.state == NodeState::Draining;
     for node in all.iter().filter(is_awaited).filter(|node| !args.force && node.allocs == 0) {
@@ -101,12 +106,14 @@ pub(crate) async fn remove(
         .map_or(Ok(()), |(context, url)| ui.say(&format!("the context `{context}` now connects to {url}")))
 }
 
-/// The server refuses each node only when its turn comes.
-async fn check_empty(api: &Api, nodes: &[&Node], names: &[NodeName]) -> Result<(), CliError> {
-    let busy = nodes.iter().find(|node| node.allocs > 0 && node.state != NodeState::Down);
-    let message = match (busy, images::lost_with(&images::list(api).await?, names)) {
+/// The server refuses each node only when its turn comes, after the question.
+fn check_empty(all: &[Node], names: &[NodeName], losses: &Losses<'_>) -> Result<(), CliError> {
+    let busy = all
+        .iter()
+        .find(|node| names.contains(&node.name) && node.allocs > 0 && node.state != NodeState::Down);
+    let message = match (busy, losses.reachable_image()) {
         (Some(node), _) => format!("{} isn't empty", node.name),
-        (None, Some(image)) => format!("only these nodes have an image of {}", image.image.repository),
+        (None, Some(image)) => format!("no other node has an image of {}", image.image.repository),
         (None, None) => return Ok(()),
     };
     let hint = format!("no node was removed; `mill drain {}` moves everything elsewhere", joined(names));
@@ -119,10 +126,6 @@ fn after_some(error: CliError, removed: &[NodeName]) -> CliError {
     }
     let rest = error.hint.iter().map(|hint| format!("; {hint}")).collect::<String>();
     CliError { hint: Some(format!("already removed: {}{rest}", joined(removed))), ..error }
-}
-
-fn joined(names: &[NodeName]) -> String {
-    names.iter().map(NodeName::as_str).collect::<Vec<_>>().join(" ")
 }
 
 /// Adds the secrets that the other nodes have used.
@@ -179,7 +182,9 @@ fn describe(knows: &NodeKnowledge) -> String {
         false => "The cluster keeps its keys until all nodes run this version of mill.".to_owned(),
     };
     if let Some(until) = knows.tokens_until {
-        keys += &format!("\nTokens stored in CI pipelines are valid until {until}: replace them by then.");
+        keys += &format!(
+            "\nTokens stored in CI pipelines are valid until {until}, and for at most {RETIRING_CAS_MAX} removed primaries: replace them in time."
+        );
     }
     let secrets = match knows.secrets {
         0 => return keys,
