@@ -19,7 +19,7 @@ pub(super) fn is_only_on(volume: &Volume, nodes: &[Node], leaving: &[NodeName]) 
 pub(super) fn describe(volume: &Volume) -> String {
     let id = volume.id();
     format!(
-        "  {id} has no other copy within reach: run `mill volume failover {id}`, and drain the node again"
+        "  {id} has no other copy within reach: resume its node, run `mill volume failover {id}`, and drain again"
     )
 }
 

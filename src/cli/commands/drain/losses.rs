@@ -14,7 +14,7 @@ use crate::ui::{Ui, age};
 pub(super) struct Losses<'a> {
     nodes: &'a [NodeName],
     volumes: Vec<Volume>,
-    /// Volumes of other nodes, which only these could recover.
+    /// Volumes that are out of reach, and that only these nodes could recover.
     last_copies: Vec<Volume>,
     images: images::Stored,
     /// Listed only if a volume has no backup on record.
@@ -24,10 +24,11 @@ pub(super) struct Losses<'a> {
 impl<'a> Losses<'a> {
     pub(super) async fn find(api: &Api, nodes: &'a [NodeName]) -> Result<Self, CliError> {
         let all = api.nodes().await?;
-        let (mut volumes, mut last_copies): (Vec<_>, Vec<_>) =
-            api.volumes().await?.into_iter().partition(|it| nodes.contains(&it.node) && !it.node_removed);
-        volumes.retain(|it| !it.deleted && it.cloud.is_none());
-        last_copies.retain(|it| last_copies::is_only_on(it, &all, nodes));
+        let mut volumes = api.volumes().await?;
+        let last_copies =
+            volumes.iter().filter(|it| last_copies::is_only_on(it, &all, nodes)).cloned().collect();
+        volumes
+            .retain(|it| nodes.contains(&it.node) && !it.node_removed && !it.deleted && it.cloud.is_none());
         let mut images = images::list(api).await?;
         images.retain_only_on(nodes);
 
