@@ -63,7 +63,9 @@ pub(crate) fn never(node: &NodeView<'_>, request: &Request<'_>) -> Option<NodeMi
         return Some(NodeMismatch::Volume { volume: site.volume.clone(), node, is_removed });
     }
     // A constraint is named first, because it still holds when the volume's user has stopped.
-    if let Some(mismatch) = excluded(node.attributes(), request.place) {
+    if request.exempt_on != Some(node.id)
+        && let Some(mismatch) = excluded(node.attributes(), request.place)
+    {
         return Some(mismatch);
     }
     if let Some(VolumeSite { volume, user: Some(user), .. }) = request.volume {

@@ -83,6 +83,8 @@ pub struct Request<'a> {
     /// Node requirements of the persistent volumes. `None` if there are no volumes yet, so that they may be created
     /// on any node.
     pub volume: Option<VolumeSite<'a>>,
+    /// A node on which its constraints don't apply, because its data is there already.
+    pub exempt_on: Option<NodeId>,
     /// One of its persistent volumes. All replicas that have it need one node.
     pub ties: Option<&'a VolumeName>,
     pub mounts: &'a [NodeMount],
@@ -102,6 +104,7 @@ impl<'a> Request<'a> {
             resources: container.reservation(),
             place,
             volume,
+            exempt_on: None,
             ties,
             mounts,
             devices,

@@ -104,7 +104,7 @@ pub(super) fn add(
 }
 
 /// Lists the volumes that tie a service to one node. The anonymous volumes of several replicas don't.
-fn volumes_of(cluster: &Cluster, project: &ProjectName, service: &ServiceSpec) -> Vec<VolumeId> {
+pub(super) fn volumes_of(cluster: &Cluster, project: &ProjectName, service: &ServiceSpec) -> Vec<VolumeId> {
     let named = cluster.volumes_of(project, &service.container).filter(|(_, volume)| !volume.is_deleted);
     let mut ids: Vec<VolumeId> = named.map(|(id, _)| id).collect();
     if service.container.has_anonymous_volumes() && service.replicas <= 1 && !service.per_node {
@@ -200,7 +200,7 @@ pub(super) fn rivals<'a>(
     services.filter(|other| are_rivals(own, other)).map(rival).collect()
 }
 
-fn are_rivals(first: &ServiceSpec, second: &ServiceSpec) -> bool {
+pub(super) fn are_rivals(first: &ServiceSpec, second: &ServiceSpec) -> bool {
     let avoids =
         |one: &ServiceSpec, other: &ServiceSpec| apart_from(&one.place).any(|name| *name == other.name);
     first.name != second.name && (avoids(first, second) || avoids(second, first))

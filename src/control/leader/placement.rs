@@ -21,7 +21,7 @@ use mill_scheduler::{
 use super::handover::{self, Handover};
 use super::node_views::{give_back, views};
 use super::sidecars::Sidecars;
-use super::volume_sites::{VolumeSites, rollback_rules};
+use super::volume_sites::{VolumeSites, exempt_node};
 use super::{affinity, disks};
 
 /// Nodes that were given up: they get nothing, and what ran there may be started elsewhere.
@@ -99,7 +99,7 @@ impl<'a> PlacementRequest<'a> {
         let (request, rivals) = match self.runnable {
             Runnable::Service(spec) => (
                 Request {
-                    place: rollback_rules(cluster, self.workload, spec, volume).unwrap_or(&spec.place),
+                    exempt_on: exempt_node(cluster, project, spec),
                     ..Request::for_service(project, spec, volume)
                 },
                 affinity::rivals(affinity::services_of(cluster, project), project, spec),
@@ -449,8 +449,12 @@ pub(super) fn leaves_node(cluster: &Cluster, alloc: &Alloc) -> bool {
 
 /// Returns true if the alloc or one of its sidecars has a volume on its node.
 pub(super) fn has_data(cluster: &Cluster, alloc: &Alloc) -> bool {
-    let of_sidecar = || Sidecars::of(cluster, &alloc.workload).site(&VolumeSites::new(cluster));
-    cluster.mounts_of(alloc).next().is_some() || of_sidecar().is_some_and(|site| site.node == alloc.node)
+    if cluster.mounts_of(alloc).next().is_some() {
+        return true;
+    }
+    let sidecars = Sidecars::of(cluster, &alloc.workload);
+    sidecars.have_data_beside(alloc)
+        || sidecars.site(&VolumeSites::new(cluster)).is_some_and(|site| site.node == alloc.node)
 }
 
 fn moves(cluster: &Cluster, alloc: &Alloc) -> bool {

@@ -289,6 +289,19 @@ impl<'a> RolloutInput<'a> {
         let Some(wanted) = self.wanted().filter(|_| self.order == UpdateOrder::StopFirst) else {
             return;
         };
+        let running = self.cluster.allocs_of(self.workload).filter(|alloc| alloc.is_wanted()).count();
+        let is_surplus = self.to.is_some_and(|to| running > to.replicas as usize);
+        // A new sidecar that no node accepts doesn't stop the old pair either.
+        actions.retain(|action| {
+            let Action::Stop { id } = action else { return true };
+            let displaced = self
+                .cluster
+                .allocs
+                .get(id)
+                .filter(|it| it.version == wanted.version && self.sidecars.displace(it));
+            displaced.is_none_or(|alloc| is_surplus || placing.successors(wanted, &[alloc]) != [None])
+        });
+
         let moves = |action: &Action| match action {
             Action::Stop { id } => self.cluster.allocs.get(id).is_some_and(|alloc| {
                 alloc.version == wanted.version

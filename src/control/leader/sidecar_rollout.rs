@@ -12,7 +12,7 @@ use super::placement::{PlacementRequest, Placer};
 use super::readiness::replica;
 use super::rollouts::RolloutCause;
 use super::shutdowns::is_left_to_finish;
-use super::sidecars::{final_failure, owner_of, stops_first};
+use super::sidecars::{final_failure, last_volumes, owner_of, stops_first};
 use super::{Decision, LeaderInput, coming_spec, desired_target, handover, stored_target};
 
 /// The next steps towards one version of a sidecar.
@@ -105,7 +105,9 @@ impl<'a> SidecarRollout<'a> {
         if self.waits_for_predecessor() {
             return;
         }
-        let lacking = self.owners.iter().filter(|owner| self.beside(owner).is_none() && self.is_ready(owner));
+        let lacking = self.owners.iter().filter(|owner| {
+            self.beside(owner).is_none() && self.is_ready(owner) && !self.is_parted_from_data(owner)
+        });
         let placed: Vec<_> = lacking
             .filter_map(|owner| placing.place_on(self.wanted, (owner.node, owner.index), cause.deploy))
             .collect();
@@ -138,6 +140,12 @@ impl<'a> SidecarRollout<'a> {
             |alloc: &&Arc<Alloc>| alloc.is_layer_retained || stops_first(self.cluster, self.wanted.workload);
         self.allocs.iter().any(|alloc| is_left(alloc) && is_exclusive(alloc))
             || handover::waits_for_writer(self.cluster, self.wanted)
+    }
+
+    /// Returns true if its volume is leaving a replica's node, or has left. A sidecar would start there with an empty one.
+    fn is_parted_from_data(&self, owner: &Alloc) -> bool {
+        last_volumes(self.cluster, self.wanted.workload, owner)
+            .any(|(id, volume)| volume.node != owner.node || self.cluster.blocking_transfer(&id).is_some())
     }
 
     /// A replica without a check of its own may be waiting for a port that the sidecar opens.

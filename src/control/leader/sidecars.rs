@@ -8,15 +8,16 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use mill_fsm::volume::Volume;
 use mill_fsm::{Alloc, Cluster, Runnable, StepReason, Version};
-use mill_model::{ContainerSpec, NodeId, Phase, ServiceSpec, Workload, WorkloadName};
+use mill_model::{ContainerSpec, NodeId, Phase, ServiceSpec, VolumeId, Workload, WorkloadName};
 use mill_scheduler::{Health, Replica, Request, VolumeSite};
 
 use super::handover::{self, must_stop_first};
 use super::placement::PlacementRequest;
 use super::readiness::replica;
 use super::stored_target;
-use super::volume_sites::VolumeSites;
+use super::volume_sites::{VolumeSites, exempt_node};
 
 /// The services that should now run in the network of a service's replicas.
 pub(super) struct Sidecars<'a> {
@@ -68,7 +69,11 @@ impl<'a> Sidecars<'a> {
     /// Returns what each sidecar needs of a node.
     pub(super) fn needs(&self, volumes: &VolumeSites<'a>) -> Vec<(&'a WorkloadName, Request<'a>)> {
         let needs = |it: &Sidecar<'a>| {
-            (&it.spec.name, Request::new(&it.spec.container, &it.spec.place, it.site(volumes)))
+            let request = Request::new(&it.spec.container, &it.spec.place, it.site(volumes));
+            (
+                &it.spec.name,
+                Request { exempt_on: exempt_node(self.cluster, &it.workload.project, it.spec), ..request },
+            )
         };
         self.all.iter().map(needs).collect()
     }
@@ -76,6 +81,12 @@ impl<'a> Sidecars<'a> {
     /// Returns a volume that ties one of them to a node.
     pub(super) fn site(&self, volumes: &VolumeSites<'a>) -> Option<VolumeSite<'a>> {
         self.all.iter().find_map(|sidecar| sidecar.site(volumes))
+    }
+
+    /// Returns true if one of those beside a replica has an anonymous volume on its node.
+    pub(super) fn have_data_beside(&self, owner: &Alloc) -> bool {
+        let mut volumes = self.all.iter().flat_map(|it| last_volumes(self.cluster, &it.workload, owner));
+        volumes.any(|(_, volume)| volume.node == owner.node)
     }
 
     /// Returns true if the old replicas must end before new ones start.
@@ -99,7 +110,11 @@ impl<'a> Sidecars<'a> {
     pub(super) fn displace(&self, owner: &Alloc) -> bool {
         self.all.iter().any(|sidecar| match sidecar.beside(self.cluster, owner) {
             Some(alloc) => alloc.version != sidecar.version,
-            None => !sidecar.may_run_on(self.cluster, owner.node),
+            None => {
+                !sidecar.may_run_on(self.cluster, owner.node)
+                    || last_volumes(self.cluster, &sidecar.workload, owner)
+                        .any(|(_, volume)| volume.node != owner.node)
+            }
         })
     }
 
@@ -154,7 +169,8 @@ impl<'a> Sidecar<'a> {
 
     fn may_run_on(&self, cluster: &'a Cluster, node: NodeId) -> bool {
         let is_allowed =
-            cluster.nodes.get(&node).is_none_or(|it| super::meets_constraints(it, &self.spec.place));
+            cluster.nodes.get(&node).is_none_or(|it| super::meets_constraints(it, &self.spec.place))
+                || exempt_node(cluster, &self.workload.project, self.spec) == Some(node);
         is_allowed
             && self
                 .site(&VolumeSites::new(cluster))
@@ -178,6 +194,20 @@ pub(super) fn waits_for_owner(cluster: &Cluster, sidecar: &Workload, container: 
         cluster.allocs_of(sidecar).any(|it| it.is_live() && it.network_of.as_ref() == Some(&owner.id))
     };
     cluster.allocs_of(&owner).all(|owner| !owner.offers_network() || is_served(owner))
+}
+
+/// Lists the anonymous volumes that a sidecar has beside a replica, or had when it last ran there.
+pub(super) fn last_volumes<'a>(
+    cluster: &'a Cluster,
+    sidecar: &Workload,
+    owner: &Alloc,
+) -> impl Iterator<Item = (VolumeId, &'a Volume)> + use<'a> {
+    let beside = cluster.allocs_of(sidecar).filter(|it| it.network_of.as_ref() == Some(&owner.id));
+    let last = beside.max_by_key(|it| (it.is_live(), it.placed_at));
+    let ids = last.into_iter().flat_map(|alloc| {
+        alloc.anonymous_volumes.iter().map(|mount| VolumeId::new(&alloc.workload.project, &mount.name))
+    });
+    ids.filter_map(|id| cluster.volumes.get(&id).filter(|it| !it.is_deleted).map(|volume| (id, volume)))
 }
 
 pub(super) fn owner_of<'a>(cluster: &'a Cluster, sidecar: &Alloc) -> Option<&'a Arc<Alloc>> {

@@ -8,14 +8,14 @@ use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use mill_fsm::volume::Volume;
-use mill_fsm::{Cluster, Runnable, StepState};
-use mill_model::spec::{Place, VolumeMount, VolumeUser};
+use mill_fsm::{Cluster, Runnable};
+use mill_model::spec::{VolumeMount, VolumeUser};
 use mill_model::{
     ContainerSpec, NodeId, ProjectName, ProjectSpec, Resources, ServiceSpec, VolumeId, Workload, WorkloadName,
 };
 use mill_scheduler::{CandidateNodes, NodeView, Request, VolumeSite, excluded};
 
-use super::{MirrorRoom, affinity, meets_constraints};
+use super::{MirrorRoom, affinity};
 
 /// The nodes of volumes: those of the state, and those that a decision or a forecast has added to it.
 pub(super) struct VolumeSites<'a> {
@@ -241,18 +241,23 @@ fn anonymous_site<'a>(
     })
 }
 
-/// Returns the rules of a failed deploy, if a service's volume has moved to a node that only they allow. A rollback doesn't move
-/// data, so the earlier version must start there.
-pub(super) fn rollback_rules<'a>(
-    cluster: &'a Cluster,
-    service: &Workload,
-    earlier: &ServiceSpec,
-    volume: Option<VolumeSite<'_>>,
-) -> Option<&'a [Place]> {
-    let node = cluster.nodes.get(&volume?.node)?;
-    let deploy = cluster.active_deploy(&service.project)?;
-    let is_rolling_back = deploy.steps.get(&service.name)?.state == StepState::RollingBack;
-    let rules = &deploy.target.service(&service.name)?.place;
-    (is_rolling_back && !meets_constraints(node, &earlier.place) && meets_constraints(node, rules))
-        .then_some(rules)
+/// Returns the node that has a service's data, unless its placement rules differ from the deployed ones.
+///
+/// Constraints choose a node for data, and a deploy that changes them waits for the data's move. They don't keep a deployed service
+/// from starting where its data is: after a new label or a rollback, it would stay down.
+pub(super) fn exempt_node(cluster: &Cluster, project: &ProjectName, spec: &ServiceSpec) -> Option<NodeId> {
+    spec.place.first()?;
+    let deployed = match cluster.active_deploy(project).filter(|deploy| deploy.started_at.is_some()) {
+        Some(deploy) => &deploy.before,
+        None => &cluster.projects.get(project)?.services,
+    };
+    deployed.get(&spec.name).filter(|service| service.spec.place == spec.place)?;
+
+    let owner = spec.container.network_owner().unwrap_or(&spec.name);
+    let partners = deployed
+        .values()
+        .map(|it| &it.spec)
+        .filter(|it| it.container.network_owner().unwrap_or(&it.name) == owner);
+    let mut ids = partners.flat_map(|partner| affinity::volumes_of(cluster, project, partner));
+    ids.find_map(|id| Some(cluster.volumes.get(&id)?.node))
 }

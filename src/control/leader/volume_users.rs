@@ -3,13 +3,17 @@
 //! # Why
 //! A volume pins its users. What would only pass a node over for a new replica keeps a service down once its data is there.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use mill_fsm::Cluster;
 use mill_fsm::anonymous::Slot;
+use mill_fsm::volume::Volume;
 use mill_model::spec::{Place, VolumeUser};
-use mill_model::{ContainerSpec, NodeId, ProjectName, ProjectSpec, Workload, WorkloadName};
-use mill_scheduler::{CandidateNodes, NodeMismatch, NodeView, Request, Unplaceable};
+use mill_model::{
+    ContainerSpec, NodeId, ProjectName, ProjectSpec, ServiceSpec, VolumeId, Workload, WorkloadName,
+};
+use mill_scheduler::{CandidateNodes, NodeMismatch, NodeView, Request, Unplaceable, max_per_node};
 
 use super::placement::{coming_spec, host_port_clash};
 use super::transfers::{VolumeGroup, ids_of};
@@ -30,12 +34,17 @@ pub(super) fn reserve_users(
     let is_home =
         ids_of((project, volumes)).any(|id| cluster.volumes.get(&id).is_some_and(|it| it.node == node.id));
 
+    let users = with_network_partners(&spec, users_of(cluster, &spec, volumes));
+    if !is_home {
+        check_pairs(&spec, &users)?;
+    }
+    let siblings = nodes_of_siblings(cluster, project, volumes);
+
     let only = std::slice::from_mut(node);
-    for user in with_network_partners(&spec, users_of(cluster, &spec, volumes)) {
+    for user in users {
         let place = place_after_restore(cluster, project, user);
         let request = affinity::as_member(Request::new(user.container, &place, None), &spec, user.name);
-        let siblings = sibling_nodes(cluster, &spec, user.name, volumes);
-        let mut candidates = CandidateNodes::new(only, request, siblings)
+        let mut candidates = CandidateNodes::new(only, request, siblings.iter().copied())
             .without(only, |node| host_port_clash(cluster, node, user.container).filter(|_| !is_home));
         for _ in 0..user.replicas.max(1) {
             candidates.place(only).map_err(|refused| describe_refusal(user.name, &refused))?;
@@ -44,7 +53,7 @@ pub(super) fn reserve_users(
     Ok(())
 }
 
-/// Returns a reason if the constraints that a project had before `mill down` exclude a node.
+/// Returns a reason if a project that is down couldn't start on a node again, with its last config. It reserves no resources.
 pub(super) fn undeployed_veto(
     cluster: &Cluster,
     (project, volumes): (&ProjectName, &VolumeGroup),
@@ -53,10 +62,59 @@ pub(super) fn undeployed_veto(
     if coming_spec(cluster, project).is_some_and(|spec| !spec.services.is_empty()) {
         return None;
     }
-    let (spec, node) = (cluster.last_spec(project)?, cluster.nodes.get(&node)?);
+    let (spec, target) = (cluster.last_spec(project)?, cluster.nodes.get(&node)?);
+    let siblings = nodes_of_siblings(cluster, project, volumes).into_iter().filter(|it| *it == node).count();
+    let neighbours = users_on(cluster, node);
+
     let users = with_network_partners(&spec, users_of(cluster, &spec, volumes));
-    let excluded = users.iter().find(|user| !meets_constraints(node, user.place))?;
-    Some(format!("the last constraints of {} exclude it", excluded.name))
+    let is_excluded = |user: &&VolumeUser<'_>| {
+        !meets_constraints(target, user.place)
+            || max_per_node(user.name, user.place).is_some_and(|max| siblings >= max as usize)
+            || host_port_clash(cluster, node, user.container).is_some()
+            || neighbours.iter().any(|(other_spec, names)| {
+                let mut others = other_spec.services.iter().filter(|it| names.contains(&it.name));
+                others.any(|other| {
+                    share_port(user.container, &other.container)
+                        || other_spec.name == spec.name
+                            && spec.service(user.name).is_some_and(|own| affinity::are_rivals(own, other))
+                })
+            })
+    };
+    Some(format!("can't run {} with its last config", users.iter().find(is_excluded)?.name))
+}
+
+fn share_port(first: &ContainerSpec, second: &ContainerSpec) -> bool {
+    first.host_ports().iter().any(|port| second.host_ports().iter().any(|other| other.is_same_as(port)))
+}
+
+/// Lists the projects that have volumes on a node or on their way there, each with the users of those.
+fn users_on(cluster: &Cluster, node: NodeId) -> Vec<(Arc<ProjectSpec>, Vec<WorkloadName>)> {
+    let mut groups: BTreeMap<&ProjectName, VolumeGroup> = BTreeMap::new();
+    for (id, volume) in
+        cluster.volumes.iter().filter(|(id, it)| !it.is_deleted && next_node(cluster, id, it) == node)
+    {
+        groups.entry(&id.project).or_default().insert(id.name.clone(), volume.size);
+    }
+    let with_users = |(project, volumes): (&ProjectName, VolumeGroup)| {
+        let spec = next_spec(cluster, project)?;
+        let names = users_of(cluster, &spec, &volumes).iter().map(|user| user.name.clone()).collect();
+        Some((spec, names))
+    };
+    groups.into_iter().filter_map(with_users).collect()
+}
+
+/// Returns the config that a project has or is getting, or the one that it had before `mill down`.
+fn next_spec(cluster: &Cluster, project: &ProjectName) -> Option<Arc<ProjectSpec>> {
+    let coming = coming_spec(cluster, project).filter(|spec| !spec.services.is_empty());
+    coming.or_else(|| cluster.last_spec(project).map(Arc::new))
+}
+
+/// A volume that is being moved counts on its new node.
+fn next_node(cluster: &Cluster, id: &VolumeId, volume: &Volume) -> NodeId {
+    cluster
+        .transfer_of(id)
+        .filter(|transfer| transfer.changes_node())
+        .map_or(volume.node, |transfer| transfer.to)
 }
 
 /// Lists the nodes of the other replicas' volumes, if these are the anonymous volumes of one of several replicas.
@@ -65,33 +123,39 @@ pub(super) fn nodes_of_siblings(
     project: &ProjectName,
     volumes: &VolumeGroup,
 ) -> Vec<NodeId> {
-    let Some(spec) = coming_spec(cluster, project) else { return vec![] };
-    let owners = owners_of(cluster, project, volumes);
-    owners.into_iter().flat_map(|owner| sibling_nodes(cluster, &spec, owner, volumes)).collect()
-}
-
-/// A volume that is being moved counts on its new node. Volumes that no replica is going to use don't count.
-fn sibling_nodes(
-    cluster: &Cluster,
-    spec: &ProjectSpec,
-    name: &WorkloadName,
-    volumes: &VolumeGroup,
-) -> Vec<NodeId> {
-    let Some(service) = spec.service(name) else { return vec![] };
+    let Some(owner) = owners_of(cluster, project, volumes).pop_first() else { return vec![] };
+    let Some(spec) = next_spec(cluster, project) else { return vec![] };
+    let Some(service) = spec.service(owner) else { return vec![] };
     let mut slots =
-        cluster.slots(&Workload { project: spec.name.clone(), name: name.clone() }, &service.container);
-    slots.truncate(service.replicas as usize);
+        cluster.slots(&Workload { project: project.clone(), name: owner.clone() }, &service.container);
+    // No replica is going to use the others.
+    slots.truncate(replicas_of(&spec, service) as usize);
 
     let is_moved = |slot: &Slot<'_>| slot.volumes.values().any(|(id, _)| volumes.contains_key(&id.name));
     if !slots.iter().any(is_moved) {
         return vec![];
     }
     let others = slots.iter().filter(|slot| !is_moved(slot)).filter_map(|slot| slot.volumes.values().next());
-    others
-        .map(|(id, volume)| {
-            cluster.transfer_of(id).filter(|it| it.changes_node()).map_or(volume.node, |it| it.to)
-        })
-        .collect()
+    others.map(|(id, volume)| next_node(cluster, id, volume)).collect()
+}
+
+/// A sidecar has as many replicas as its owner.
+fn replicas_of(spec: &ProjectSpec, service: &ServiceSpec) -> u32 {
+    service.container.network_owner().and_then(|owner| spec.service(owner)).unwrap_or(service).replicas
+}
+
+/// The anonymous volumes of two services in one network move separately. With several replicas, a pair could end up on two nodes.
+fn check_pairs(spec: &ProjectSpec, users: &[VolumeUser<'_>]) -> Result<(), String> {
+    let services = users.iter().filter_map(|user| spec.service(user.name));
+    let with_own =
+        || services.clone().filter(|it| it.container.has_anonymous_volumes() && replicas_of(spec, it) > 1);
+    match with_own().find(|it| it.container.network_owner().is_some()) {
+        Some(sidecar) if with_own().count() > 1 => Err(format!(
+            "{} shares a network with another service, and each of their replicas has its own volumes; scale them to 1 first",
+            sidecar.name
+        )),
+        _ => Ok(()),
+    }
 }
 
 fn owners_of<'a>(

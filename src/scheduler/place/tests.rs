@@ -72,6 +72,7 @@ fn replicas_of_a_service_spread_first_and_load_second() {
         ties: None,
         devices: Default::default(),
         host_ports: &[],
+        exempt_on: None,
         member: None,
         is_preview: false,
         mounts: Default::default(),
@@ -103,6 +104,7 @@ fn single_replicas_of_many_services_fill_all_nodes_alike() {
         ties: None,
         devices: Default::default(),
         host_ports: &[],
+        exempt_on: None,
         member: None,
         is_preview: false,
         mounts: Default::default(),
@@ -129,6 +131,7 @@ fn replicas_spread_over_zones_before_they_spread_over_their_nodes() {
             ties: None,
             devices: Default::default(),
             host_ports: &[],
+            exempt_on: None,
             member: None,
             is_preview: false,
             mounts: Default::default(),
@@ -156,6 +159,7 @@ fn what_is_in_a_zone_counts_though_its_node_takes_no_more() {
         ties: None,
         devices: Default::default(),
         host_ports: &[],
+        exempt_on: None,
         member: None,
         is_preview: false,
         mounts: Default::default(),
@@ -183,6 +187,7 @@ fn a_refusal_names_every_node_with_its_reason() {
         ties: None,
         devices: Default::default(),
         host_ports: &[],
+        exempt_on: None,
         member: None,
         is_preview: false,
         mounts: Default::default(),
@@ -210,6 +215,7 @@ fn a_refusal_names_every_node_with_its_reason() {
         ties: None,
         devices: Default::default(),
         host_ports: &[],
+        exempt_on: None,
         member: None,
         is_preview: false,
         mounts: Default::default(),
@@ -300,7 +306,7 @@ proptest! {
         place in places(),
         replicas in 0..40_usize,
     ) {
-        let request = Request { resources: resources(100, 64), place: &place, volume: None, ties: None, devices: Default::default(), mounts: Default::default(), host_ports: &[], member: None, is_preview: false };
+        let request = Request { resources: resources(100, 64), place: &place, volume: None, ties: None, devices: Default::default(), mounts: Default::default(), host_ports: &[], exempt_on: None, member: None, is_preview: false };
         let mut nodes = views(&machines);
         let mut sites = CandidateNodes::new(&nodes, request, []);
         for _ in 0..replicas {
@@ -323,7 +329,7 @@ proptest! {
         place in places(),
         replicas in 0..40_usize,
     ) {
-        let request = Request { resources: resources(100, 64), place: &place, volume: None, ties: None, devices: Default::default(), mounts: Default::default(), host_ports: &[], member: None, is_preview: false };
+        let request = Request { resources: resources(100, 64), place: &place, volume: None, ties: None, devices: Default::default(), mounts: Default::default(), host_ports: &[], exempt_on: None, member: None, is_preview: false };
         let mut nodes = views(&machines);
         let placed = self::place(&mut nodes, request, &[], replicas);
         let counts = counted(&nodes, &request, &placed);
@@ -345,7 +351,7 @@ proptest! {
         place in places(),
         there in proptest::collection::vec(1..12_u64, 0..20),
     ) {
-        let request = Request { resources: resources(100, 64), place: &place, volume: None, ties: None, devices: Default::default(), mounts: Default::default(), host_ports: &[], member: None, is_preview: false };
+        let request = Request { resources: resources(100, 64), place: &place, volume: None, ties: None, devices: Default::default(), mounts: Default::default(), host_ports: &[], exempt_on: None, member: None, is_preview: false };
         let mut nodes = views(&machines);
         let there: Vec<u64> = there.into_iter().filter(|id| *id <= nodes.len() as u64).collect();
         let open: Vec<_> = nodes.iter().filter(|node| may_have(node, &request)).cloned().collect();

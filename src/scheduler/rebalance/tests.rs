@@ -67,6 +67,7 @@ impl TestCluster {
                 ties: None,
                 devices: Default::default(),
                 host_ports: &[],
+                exempt_on: None,
                 member: None,
                 is_preview: false,
                 mounts: Default::default(),

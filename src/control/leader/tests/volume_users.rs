@@ -3,7 +3,7 @@
 use mill_fsm::DataCommand;
 use mill_fsm::transfer::{TransferState, TransferStep};
 use mill_model::ports::Port;
-use mill_model::spec::{AnonymousVolume, NetworkMode, Place};
+use mill_model::spec::{AnonymousVolume, NetworkMode, Place, UpdateOrder};
 
 use super::sidecars::{owner, sidecar};
 use super::volumes::mounting;
@@ -28,6 +28,12 @@ fn drain(world: &mut World, nodes: &[u64]) {
         };
         world.apply(DataCommand::AdvanceTransfer(transfer.id, step).into()).unwrap();
     }
+}
+
+fn with_anonymous_volume(mut spec: ServiceSpec) -> ServiceSpec {
+    spec.container.options.anonymous_volumes =
+        vec![AnonymousVolume { path: "/data".to_owned(), copy: true, size: None }];
+    spec
 }
 
 fn on_host(mut spec: ServiceSpec) -> ServiceSpec {
@@ -65,9 +71,7 @@ fn replicas_take_their_anonymous_volumes_to_different_zones() {
     for place in [vec![Place::MaxPerNode { replicas: 1 }], vec![]] {
         let mut world = World::new();
         world.join(2, 1024, &[]);
-        let mut spec = ServiceSpec { place, ..service("db", "db", 2, &[]) };
-        spec.container.options.anonymous_volumes =
-            vec![AnonymousVolume { path: "/data".to_owned(), copy: true, size: None }];
+        let spec = with_anonymous_volume(ServiceSpec { place, ..service("db", "db", 2, &[]) });
         deploy(&mut world, "shop", vec![spec]);
 
         world.join(3, 65536, &[("zone", "a")]);
@@ -109,4 +113,66 @@ fn volume_of_an_undeployed_project_obeys_its_last_constraints() {
     world.join(3, 1024, &[("eu", "yes")]);
     drain(&mut world, &[1]);
     assert!(world.cluster.volumes.values().map(|volume| volume.node).eq([NodeId(3)]));
+}
+
+#[test]
+fn volumes_of_an_undeployed_project_stay_apart_as_its_services_must() {
+    let named = |name| mounting(name, &[name], false);
+    let apart = vec![Place::ApartFrom { service: "a".parse().unwrap() }];
+    let one_each = vec![Place::MaxPerNode { replicas: 1 }];
+    for services in [
+        vec![named("a"), ServiceSpec { place: apart, ..named("b") }],
+        vec![on_host(named("a")), on_host(named("b"))],
+        vec![with_anonymous_volume(ServiceSpec { place: one_each, ..service("a", "a", 2, &[]) })],
+    ] {
+        let mut world = World::new();
+        world.join(2, 1024, &[]);
+        deploy(&mut world, "shop", services);
+        world.begin(&project("shop", vec![], vec![]), DeployKind::Undeploy);
+        world.settle("shop/a");
+
+        world.join(3, 65536, &[]);
+        drain(&mut world, &[1, 2]);
+        let moved = |world: &World| world.cluster.volumes.values().filter(|it| it.node == NodeId(3)).count();
+        assert_eq!((moved(&world), world.cluster.volumes.len()), (1, 2));
+    }
+}
+
+#[test]
+fn sidecars_of_several_replicas_keep_their_anonymous_volumes() {
+    for (both_have_volumes, nodes) in [(false, [3, 4]), (true, [1, 2])] {
+        let mut world = World::new();
+        world.join(2, 1024, &[]);
+        let owner = if both_have_volumes { with_anonymous_volume(owner("vpn", 2)) } else { owner("vpn", 2) };
+        deploy(&mut world, "shop", vec![owner, with_anonymous_volume(sidecar("app"))]);
+        let volumes = world.cluster.volumes.len();
+
+        world.join(3, 65536, &[]);
+        world.join(4, 1024, &[]);
+        drain(&mut world, &[1, 2]);
+        assert_eq!(world.spread("shop/app"), nodes.map(|node| (node, 1)).into());
+        assert_eq!((world.healthy("shop/app").len(), world.cluster.volumes.len()), (2, volumes));
+    }
+}
+
+#[test]
+fn only_a_changed_constraint_keeps_a_service_from_its_data() {
+    let pair = |with_rule: usize, disk: &str, image: &str| {
+        let mut pair = vec![owner("vpn", 1), sidecar(image)];
+        pair[1].container.volumes = mounting("a", &["data"], false).container.volumes;
+        pair[1].update.order = UpdateOrder::StopFirst;
+        pair[with_rule].place = vec![Place::Label { label: "disk".to_owned(), is: disk.to_owned() }];
+        pair
+    };
+    for with_rule in [0, 1] {
+        let mut world = World::new();
+        world.label(1, &[("disk", "a")], &[]);
+        deploy(&mut world, "shop", pair(with_rule, "a", "app1"));
+        world.label(1, &[("disk", "b")], &[]);
+        deploy(&mut world, "shop", pair(with_rule, "a", "app2"));
+
+        let waiting = world.begin(&project("shop", pair(with_rule, "c", "app3"), vec![]), DeployKind::Deploy);
+        assert_eq!(world.settle("shop/app"), 1, "the old pair serves meanwhile");
+        assert!(world.deploy(waiting).is_active());
+    }
 }
