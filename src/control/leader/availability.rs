@@ -5,6 +5,7 @@
 
 mod mirrors;
 pub mod requirements;
+mod sharers;
 mod ties;
 mod zones;
 
@@ -178,6 +179,7 @@ impl<'a> Layout<'a> {
             for node in nodes.iter().flatten() {
                 if let Some(view) = self.nodes.iter_mut().find(|view| view.id == *node) {
                     view.free = view.free.minus(spec.container.reservation());
+                    view.new_host_ports.extend_from_slice(spec.container.host_ports());
                     view.residents.add(&target.name, &spec.name, Presence::Replica, &spec.place);
                 }
             }
@@ -307,6 +309,10 @@ impl<'a> Layout<'a> {
             .with_followers(views, &affinity::followers(self.specs(project), &spec.name))
             .with_rivals(affinity::rivals(self.specs(project), project, spec))
             .without(views, |node| host_port_clash(self.cluster, node, &spec.container));
+        // A mirror's node was chosen for all users.
+        if site.is_none() {
+            candidates = self.narrow_to_sharers(candidates, views, (project, spec));
+        }
 
         // The other nodes have their own replicas of such a service.
         if spec.per_node {

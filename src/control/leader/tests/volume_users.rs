@@ -1,12 +1,13 @@
-//! Tests that a drain takes a volume to a node on which all that depends on it can start.
+//! Tests that a drain or a failover takes a volume to a node on which all that depends on it can start.
 
 use mill_fsm::DataCommand;
 use mill_fsm::transfer::{TransferState, TransferStep};
 use mill_model::ports::Port;
 use mill_model::spec::{AnonymousVolume, NetworkMode, Place, UpdateOrder};
 
+use super::super::availability::Layout;
 use super::sidecars::{owner, sidecar};
-use super::volumes::mounting;
+use super::volumes::{mounting, three_nodes};
 use super::*;
 
 fn deploy(world: &mut World, name: &str, services: Vec<ServiceSpec>) {
@@ -174,5 +175,41 @@ fn only_a_changed_constraint_keeps_a_service_from_its_data() {
         let waiting = world.begin(&project("shop", pair(with_rule, "c", "app3"), vec![]), DeployKind::Deploy);
         assert_eq!(world.settle("shop/app"), 1, "the old pair serves meanwhile");
         assert!(world.deploy(waiting).is_active());
+    }
+}
+
+#[test]
+fn verdict_needs_one_node_for_all_users_of_a_disposable_volume() {
+    let user = |name, label: &str| ServiceSpec {
+        disposable: vec!["/files".to_owned()],
+        place: vec![Place::Label { label: label.to_owned(), is: "yes".to_owned() }],
+        ..mounting(name, &["files"], true)
+    };
+    for (label_of_b, survives) in [("a", true), ("b", false)] {
+        let mut world = World::new();
+        world.label(1, &[("a", "yes"), ("b", "yes")], &[]);
+        deploy(&mut world, "shop", vec![user("a", "a"), user("b", label_of_b)]);
+        world.join(2, 1024, &[("a", "yes")]);
+        world.join(3, 1024, &[("b", "yes")]);
+
+        let voters = world.cluster.nodes.keys().copied().collect();
+        assert_eq!(Layout::new(&world.cluster, &world.down).losses(&voters).is_empty(), survives);
+        world.down.insert(NodeId(1));
+        world.settle("shop/a");
+        assert_eq!(world.healthy("shop/b").len(), usize::from(survives));
+    }
+}
+
+#[test]
+fn verdict_on_a_deploy_counts_its_host_ports() {
+    for (names, survives) in [(&["a", "b"][..], true), (&["a", "b", "c"], false)] {
+        let mut world = three_nodes();
+        let services = names.iter().map(|name| on_host(service(name, name, 1, &[]))).collect();
+        let target = project("shop", services, vec![]);
+        let id = world.begin(&target, DeployKind::Deploy);
+        let steps: Vec<_> = world.deploy(id).steps.values().cloned().collect();
+
+        let layout = Layout::new(&world.cluster, &world.down).after_deploy(&world.down, &target, &steps);
+        assert_eq!(layout.losses(&world.cluster.nodes.keys().copied().collect()).is_empty(), survives);
     }
 }
