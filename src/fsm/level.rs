@@ -364,6 +364,9 @@ pub(crate) const RELEASED_PORTS: u32 = 29;
 /// The first level at which a service can require zones, voters are balanced over them, and nodes report their round trips.
 pub const ZONES: u32 = 29;
 
+/// The first level at which the volumes of an owner and its sidecars need one node, as do those of a service after `mill down`.
+pub(crate) const NETWORK_GROUPS: u32 = 29;
+
 /// The first level at which placement has negations, roles, limits per node and affinity.
 const PLACEMENT_RULES: u32 = 29;
 

@@ -66,6 +66,7 @@ pub mod certificate;
 mod image_copies;
 mod index;
 mod invariants;
+mod network_groups;
 mod wire;
 
 pub use access::{AuditRecord, Author, RegistryLogin, RetiringCa, Token};

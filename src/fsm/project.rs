@@ -90,17 +90,19 @@ impl Cluster {
     /// Returns a project as it runs, or as it ran before it was undeployed.
     pub fn last_spec(&self, name: &ProjectName) -> Option<ProjectSpec> {
         let project = self.projects.get(name)?;
-        if !project.services.is_empty() {
-            return Some(project.spec());
-        }
-        let mut history = project.history.iter().rev();
-        let last =
-            history.find(|past| past.outcome == Outcome::Succeeded && past.kind != DeployKind::Undeploy)?;
-        Some(last.target.as_ref().clone())
+        if project.services.is_empty() { project.undeployed_spec().cloned() } else { Some(project.spec()) }
     }
 }
 
 impl Project {
+    /// Returns the last config that was deployed, if the project has no services now.
+    pub(crate) fn undeployed_spec(&self) -> Option<&ProjectSpec> {
+        let mut history = self.history.iter().rev().take_while(|_| self.services.is_empty());
+        let last =
+            history.find(|past| past.outcome == Outcome::Succeeded && past.kind != DeployKind::Undeploy)?;
+        Some(&last.target)
+    }
+
     /// A project before its first deploy.
     pub(crate) fn new(name: ProjectName, now: Timestamp) -> Self {
         Self {

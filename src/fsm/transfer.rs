@@ -256,6 +256,7 @@ impl Cluster {
         containers
             .map(|container| container.persistent_volumes().map(|mount| mount.name.clone()).collect())
             .chain(self.slot_groups(&volume.project))
+            .chain(self.network_groups(&volume.project))
             .chain(self.directory_groups(&volume.project))
             .filter(|names: &BTreeSet<_>| names.len() > 1)
             .collect()

@@ -35,17 +35,20 @@ pub(super) fn reserve_users(
         ids_of((project, volumes)).any(|id| cluster.volumes.get(&id).is_some_and(|it| it.node == node.id));
 
     let users = with_network_partners(&spec, users_of(cluster, &spec, volumes));
-    if !is_home {
-        check_pairs(&spec, &users)?;
-    }
     let siblings = nodes_of_siblings(cluster, project, volumes);
 
     let only = std::slice::from_mut(node);
     for user in users {
         let place = place_after_restore(cluster, project, user);
-        let request = affinity::as_member(Request::new(user.container, &place, None), &spec, user.name);
+        let mut request = affinity::as_member(Request::new(user.container, &place, None), &spec, user.name);
+        // A service without replicas may have the port of the one that runs in its place.
+        if user.replicas == 0 {
+            request.host_ports = &[];
+        }
         let mut candidates = CandidateNodes::new(only, request, siblings.iter().copied())
-            .without(only, |node| host_port_clash(cluster, node, user.container).filter(|_| !is_home));
+            .without(only, |node| {
+                host_port_clash(cluster, node, user.container).filter(|_| !is_home && user.replicas > 0)
+            });
         for _ in 0..user.replicas.max(1) {
             candidates.place(only).map_err(|refused| describe_refusal(user.name, &refused))?;
         }
@@ -144,20 +147,6 @@ fn replicas_of(spec: &ProjectSpec, service: &ServiceSpec) -> u32 {
     service.container.network_owner().and_then(|owner| spec.service(owner)).unwrap_or(service).replicas
 }
 
-/// The anonymous volumes of two services in one network move separately. With several replicas, a pair could end up on two nodes.
-fn check_pairs(spec: &ProjectSpec, users: &[VolumeUser<'_>]) -> Result<(), String> {
-    let services = users.iter().filter_map(|user| spec.service(user.name));
-    let with_own =
-        || services.clone().filter(|it| it.container.has_anonymous_volumes() && replicas_of(spec, it) > 1);
-    match with_own().find(|it| it.container.network_owner().is_some()) {
-        Some(sidecar) if with_own().count() > 1 => Err(format!(
-            "{} shares a network with another service, and each of their replicas has its own volumes; scale them to 1 first",
-            sidecar.name
-        )),
-        _ => Ok(()),
-    }
-}
-
 fn owners_of<'a>(
     cluster: &'a Cluster,
     project: &'a ProjectName,
@@ -182,8 +171,24 @@ fn users_of<'a>(cluster: &Cluster, spec: &'a ProjectSpec, volumes: &VolumeGroup)
         .filter(|(name, container, place)| {
             (owners.contains(name) || has_directory(container, place)) && !has_named(container)
         })
-        .map(|(name, container, place)| VolumeUser { name, container, place, replicas: 1 });
+        .map(|(name, container, place)| VolumeUser {
+            name,
+            container,
+            place,
+            replicas: moved_replicas(cluster, spec, name, volumes),
+        });
     spec.volume_users().filter(|user| has_named(user.container)).chain(others).collect()
+}
+
+/// Counts the replicas of a service whose anonymous volumes are among these. At least one must fit.
+fn moved_replicas(cluster: &Cluster, spec: &ProjectSpec, name: &WorkloadName, volumes: &VolumeGroup) -> u32 {
+    let moved = cluster
+        .anonymous_volumes(&spec.name)
+        .filter(|(id, _, owner)| owner.service == *name && volumes.contains_key(&id.name));
+    let mut slots = BTreeSet::new();
+    slots.extend(moved.map(|(.., owner)| owner.slot));
+    let wanted = spec.service(name).map_or(1, |service| replicas_of(spec, service));
+    u32::try_from(slots.len()).unwrap_or(wanted).min(wanted).max(1)
 }
 
 /// Adds the services that share a network with a user: its sidecars, or its owner and that one's other sidecars.

@@ -141,7 +141,7 @@ fn volumes_of_an_undeployed_project_stay_apart_as_its_services_must() {
 
 #[test]
 fn sidecars_of_several_replicas_keep_their_anonymous_volumes() {
-    for (both_have_volumes, nodes) in [(false, [3, 4]), (true, [1, 2])] {
+    for both_have_volumes in [false, true] {
         let mut world = World::new();
         world.join(2, 1024, &[]);
         let owner = if both_have_volumes { with_anonymous_volume(owner("vpn", 2)) } else { owner("vpn", 2) };
@@ -151,7 +151,7 @@ fn sidecars_of_several_replicas_keep_their_anonymous_volumes() {
         world.join(3, 65536, &[]);
         world.join(4, 1024, &[]);
         drain(&mut world, &[1, 2]);
-        assert_eq!(world.spread("shop/app"), nodes.map(|node| (node, 1)).into());
+        assert_eq!(world.spread("shop/app"), [(3, 1), (4, 1)].into());
         assert_eq!((world.healthy("shop/app").len(), world.cluster.volumes.len()), (2, volumes));
     }
 }
@@ -212,4 +212,41 @@ fn verdict_on_a_deploy_counts_its_host_ports() {
         let layout = Layout::new(&world.cluster, &world.down).after_deploy(&world.down, &target, &steps);
         assert_eq!(layout.losses(&world.cluster.nodes.keys().copied().collect()).is_empty(), survives);
     }
+}
+
+#[test]
+fn volumes_of_an_owner_and_its_sidecar_move_together() {
+    let with_volume = |mut spec: ServiceSpec, name| {
+        spec.container.volumes = mounting("a", &[name], false).container.volumes;
+        spec.update.order = UpdateOrder::StopFirst;
+        spec
+    };
+    for is_undeployed in [false, true] {
+        let mut world = World::new();
+        deploy(
+            &mut world,
+            "shop",
+            vec![with_volume(owner("vpn", 1), "keys"), with_volume(sidecar("app"), "data")],
+        );
+        if is_undeployed {
+            world.begin(&project("shop", vec![], vec![]), DeployKind::Undeploy);
+            world.settle("shop/app");
+        }
+
+        world.join(2, 1024, &[]);
+        world.join(3, 1024, &[]);
+        drain(&mut world, &[1]);
+        assert!(world.cluster.transfers.values().map(|it| (it.volumes.len(), it.to)).eq([(2, NodeId(2))]));
+        assert_eq!(world.healthy("shop/app").len(), usize::from(!is_undeployed));
+    }
+}
+
+#[test]
+fn host_port_of_a_sharer_without_replicas_does_not_hold_a_volume() {
+    let user = |name, replicas| ServiceSpec { replicas, ..on_host(mounting(name, &["data"], true)) };
+    let mut world = World::new();
+    deploy(&mut world, "shop", vec![user("blue", 1), user("green", 0)]);
+    world.join(2, 1024, &[]);
+    drain(&mut world, &[1]);
+    assert_eq!(world.spread("shop/blue"), [(2, 1)].into());
 }
