@@ -71,6 +71,7 @@ pub use rebalance::moves;
 pub use rollouts::awaits_lost_replicas;
 pub use schedules::{last_runs, next_run};
 pub use spawns::explain_spawn;
+pub use volume_users::excluded_replica_volume;
 
 use crate::prefetch::{PrefetchPlan, PrefetchTracker};
 

@@ -99,7 +99,7 @@ impl<'a> PlacementRequest<'a> {
         let (request, rivals) = match self.runnable {
             Runnable::Service(spec) => (
                 Request {
-                    exempt_on: exempt_node(cluster, project, spec),
+                    exempt_on: exempt_node(cluster, project, spec, volume),
                     ..Request::for_service(project, spec, volume)
                 },
                 affinity::rivals(affinity::services_of(cluster, project), project, spec),

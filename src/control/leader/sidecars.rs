@@ -72,7 +72,10 @@ impl<'a> Sidecars<'a> {
             let request = Request::new(&it.spec.container, &it.spec.place, it.site(volumes));
             (
                 &it.spec.name,
-                Request { exempt_on: exempt_node(self.cluster, &it.workload.project, it.spec), ..request },
+                Request {
+                    exempt_on: exempt_node(self.cluster, &it.workload.project, it.spec, None),
+                    ..request
+                },
             )
         };
         self.all.iter().map(needs).collect()
@@ -170,7 +173,7 @@ impl<'a> Sidecar<'a> {
     fn may_run_on(&self, cluster: &'a Cluster, node: NodeId) -> bool {
         let is_allowed =
             cluster.nodes.get(&node).is_none_or(|it| super::meets_constraints(it, &self.spec.place))
-                || exempt_node(cluster, &self.workload.project, self.spec) == Some(node);
+                || exempt_node(cluster, &self.workload.project, self.spec, None) == Some(node);
         is_allowed
             && self
                 .site(&VolumeSites::new(cluster))

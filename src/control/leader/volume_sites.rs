@@ -241,11 +241,17 @@ fn anonymous_site<'a>(
     })
 }
 
-/// Returns the node that has a service's data, unless its placement rules differ from the deployed ones.
+/// Returns the node that has a service's data, unless its placement rules differ from the deployed ones. `site` is the
+/// data of one of several replicas.
 ///
 /// Constraints choose a node for data, and a deploy that changes them waits for the data's move. They don't keep a deployed service
 /// from starting where its data is: after a new label or a rollback, it would stay down.
-pub(super) fn exempt_node(cluster: &Cluster, project: &ProjectName, spec: &ServiceSpec) -> Option<NodeId> {
+pub(super) fn exempt_node(
+    cluster: &Cluster,
+    project: &ProjectName,
+    spec: &ServiceSpec,
+    site: Option<VolumeSite<'_>>,
+) -> Option<NodeId> {
     spec.place.first()?;
     let deployed = match cluster.active_deploy(project).filter(|deploy| deploy.started_at.is_some()) {
         Some(deploy) => &deploy.before,
@@ -259,5 +265,5 @@ pub(super) fn exempt_node(cluster: &Cluster, project: &ProjectName, spec: &Servi
         .map(|it| &it.spec)
         .filter(|it| it.container.network_owner().unwrap_or(&it.name) == owner);
     let mut ids = partners.flat_map(|partner| affinity::volumes_of(cluster, project, partner));
-    ids.find_map(|id| Some(cluster.volumes.get(&id)?.node))
+    ids.find_map(|id| Some(cluster.volumes.get(&id)?.node)).or(site.map(|site| site.node))
 }

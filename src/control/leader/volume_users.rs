@@ -142,6 +142,32 @@ pub(super) fn nodes_of_siblings(
     others.map(|(id, volume)| next_node(cluster, id, volume)).collect()
 }
 
+/// Finds a replica's volume on a node that a deploy's new constraints exclude. One of several replicas doesn't wait for its volume,
+/// and would start with an empty one.
+pub fn excluded_replica_volume<'a>(
+    cluster: &'a Cluster,
+    target: &ProjectSpec,
+    service: &ServiceSpec,
+) -> Option<(&'a VolumeId, &'a Volume)> {
+    let replicas = replicas_of(target, service);
+    if replicas <= 1 || service.per_node || !service.container.has_anonymous_volumes() {
+        return None;
+    }
+    let last = cluster.last_spec(&target.name)?;
+    let owner = service.container.network_owner().unwrap_or(&service.name);
+    let partners =
+        target.services.iter().filter(|it| it.container.network_owner().unwrap_or(&it.name) == owner);
+    let changed = partners.filter(|it| last.service(&it.name).is_none_or(|old| old.place != it.place));
+
+    let slots = cluster
+        .slots(&Workload { project: target.name.clone(), name: service.name.clone() }, &service.container);
+    let mut volumes = slots.into_iter().take(replicas as usize).flat_map(|slot| slot.volumes.into_values());
+    volumes.find(|(id, volume)| {
+        let node = cluster.nodes.get(&volume.node).filter(|_| !cluster.is_disposable(id));
+        node.is_some_and(|node| changed.clone().any(|it| !meets_constraints(node, &it.place)))
+    })
+}
+
 /// A sidecar has as many replicas as its owner.
 fn replicas_of(spec: &ProjectSpec, service: &ServiceSpec) -> u32 {
     service.container.network_owner().and_then(|owner| spec.service(owner)).unwrap_or(service).replicas

@@ -1,6 +1,7 @@
-//! Finds the services and tasks whose new images would leave their data behind (P18).
+//! Finds the services and tasks whose new images or constraints would leave their data behind (P18).
 
 use mill_api::plan::{Warning, WarningCode};
+use mill_control::leader::excluded_replica_volume;
 use mill_drivers::images::{ImageChange, MovedData};
 use mill_fsm::{Cluster, Outcome};
 use mill_model::{ContainerSpec, ProjectSpec, ServiceSpec};
@@ -14,7 +15,7 @@ pub(super) async fn of(server: &Server, cluster: &Cluster, target: &ProjectSpec)
     let earlier = cluster.storage_of(&target.name).users;
     let last = cluster.last_spec(&target.name);
     let is_removed = |old: &&ServiceSpec| target.workloads().all(|(name, ..)| *name != old.name);
-    let mut notes = Notes::new();
+    let mut notes = of_constraints(cluster, target);
     for (name, after, _) in target.workloads() {
         let renamed =
             || earlier.services.iter().filter(is_removed).find(|old| shares_storage(&old.container, after));
@@ -52,6 +53,21 @@ pub(super) async fn of(server: &Server, cluster: &Cluster, target: &ProjectSpec)
         if let Some(moved) = change.moved_data() {
             notes.entry(name.clone()).or_default().push(warning(&moved));
         }
+    }
+    notes
+}
+
+fn of_constraints(cluster: &Cluster, target: &ProjectSpec) -> Notes {
+    let mut notes = Notes::new();
+    for service in &target.services {
+        let Some((id, volume)) = excluded_replica_volume(cluster, target, service) else { continue };
+        let message = format!(
+            "a replica would start empty: its volume {id} is on {}, which the new constraints exclude",
+            volume.node_name
+        );
+        let hint =
+            "first deploy constraints that allow both the old and the new nodes, and use `mill volume move`";
+        notes.insert(service.name.clone(), vec![Warning::new(WarningCode::DataDetached, message, hint)]);
     }
     notes
 }

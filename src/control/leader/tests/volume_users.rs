@@ -6,6 +6,7 @@ use mill_model::ports::Port;
 use mill_model::spec::{AnonymousVolume, NetworkMode, Place, UpdateOrder};
 
 use super::super::availability::Layout;
+use super::super::excluded_replica_volume;
 use super::sidecars::{owner, sidecar};
 use super::volumes::{mounting, three_nodes};
 use super::*;
@@ -249,4 +250,26 @@ fn host_port_of_a_sharer_without_replicas_does_not_hold_a_volume() {
     world.join(2, 1024, &[]);
     drain(&mut world, &[1]);
     assert_eq!(world.spread("shop/blue"), [(2, 1)].into());
+}
+
+#[test]
+fn replicas_keep_their_volumes_after_a_new_label_and_a_new_constraint_is_reported() {
+    let db = |image, generation: &str| {
+        let place = vec![Place::Label { label: "generation".to_owned(), is: generation.to_owned() }];
+        with_anonymous_volume(ServiceSpec { place, ..service("db", image, 2, &[]) })
+    };
+    let mut world = World::new();
+    world.label(1, &[("generation", "old")], &[]);
+    deploy(&mut world, "shop", vec![db("db1", "old")]);
+    let is_reported = |world: &World, generation| {
+        let target = project("shop", vec![db("db2", generation)], vec![]);
+        excluded_replica_volume(&world.cluster, &target, &target.services[0]).is_some()
+    };
+    assert!(is_reported(&world, "new"));
+
+    world.label(1, &[("generation", "other")], &[]);
+    world.join(2, 1024, &[("generation", "old")]);
+    assert!(!is_reported(&world, "old") && !is_reported(&world, "other"));
+    deploy(&mut world, "shop", vec![db("db2", "old")]);
+    assert_eq!((world.spread("shop/db"), world.cluster.volumes.len()), ([(1, 2)].into(), 2));
 }
