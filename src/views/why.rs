@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use mill_api::why::{Reason, Why};
-use mill_control::leader::{awaited, explain, explain_spawn, is_given_up_when_lost};
+use mill_control::leader::{awaited, explain, explain_spawn, is_given_up_when_lost, service_of};
 use mill_control::prefetch::PrefetchState;
-use mill_fsm::{Alloc, Runnable, StepReason, StepState};
+use mill_fsm::{Alloc, StepReason, StepState};
 use mill_model::spec::UpdateOrder;
 use mill_model::{AllocId, AllocStatus, Ended, Failure, Phase, Workload};
 use mill_scheduler::ReplicaFailure;
@@ -161,8 +161,7 @@ fn is_alone(view: &View<'_>, alloc: &Alloc) -> bool {
     if is_given_up_when_lost(view.cluster, alloc) {
         return false;
     }
-    let runnable = view.cluster.runnables.get(&alloc.version.hash);
-    matches!(runnable, Some(Runnable::Service(spec)) if spec.update.order == UpdateOrder::StopFirst)
+    service_of(view.cluster, alloc).is_some_and(|spec| spec.update.order == UpdateOrder::StopFirst)
 }
 
 fn failover_hint(view: &View<'_>, alloc: &Alloc) -> Option<String> {

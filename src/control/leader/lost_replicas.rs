@@ -13,7 +13,7 @@ use mill_model::template::Part;
 use mill_model::{AllocId, Phase, ServiceSpec};
 
 use super::losses::{ended, lost};
-use super::sidecars::Sidecars;
+use super::sidecars::{Sidecars, stops_first};
 use super::{Decision, DownNodes, LeaderInput, stored_target};
 use crate::leases::{has_data, holds_lease};
 
@@ -61,13 +61,23 @@ impl LostReplicas {
     }
 }
 
+/// Returns a replica's service as its own project has it. Equal services of two projects share one entry in
+/// [`Cluster::runnables`], although their settings for updates may differ.
+pub fn service_of<'a>(cluster: &'a Cluster, alloc: &Alloc) -> Option<&'a ServiceSpec> {
+    let Runnable::Service(shared) = cluster.runnables.get(&alloc.version.hash)? else { return None };
+    let own =
+        cluster.projects.get(&alloc.workload.project).and_then(|it| it.services.get(&alloc.workload.name));
+    Some(own.filter(|it| it.version.hash == alloc.version.hash).map_or(shared, |it| &it.spec))
+}
+
 /// Returns true if the leader ends a stop-first replica that stays lost.
 pub fn is_given_up_when_lost(cluster: &Cluster, alloc: &Alloc) -> bool {
-    let Some(Runnable::Service(spec)) = cluster.runnables.get(&alloc.version.hash) else { return false };
+    let Some(spec) = service_of(cluster, alloc) else { return false };
     let replicas = stored_target(cluster, &alloc.workload).map_or(0, |target| target.replicas);
     spec.container.options.lease
         || is_interchangeable(cluster, spec, replicas) && Sidecars::of(cluster, &alloc.workload).is_empty()
-        || !spec.stops_first() && Sidecars::of(cluster, &alloc.workload).have_released(alloc)
+        || !stops_first(cluster, &alloc.workload)
+            && Sidecars::of(cluster, &alloc.workload).have_released(alloc)
 }
 
 /// Returns true if one more replica of a stop-first service does no harm: several run anyway, and none has data or knows its index.

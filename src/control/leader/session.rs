@@ -355,7 +355,8 @@ fn assignment(cluster: &Cluster, alloc: &Alloc) -> Option<Assignment> {
             Runnable::Task(_) => None,
         },
         deploy: alloc.deploy,
-        is_alone: matches!(runnable, Runnable::Service(spec) if spec.update.order == UpdateOrder::StopFirst),
+        is_alone: super::service_of(cluster, alloc)
+            .is_some_and(|spec| spec.update.order == UpdateOrder::StopFirst),
         may_end: matches!(runnable, Runnable::Service(spec) if spec.may_end),
         failures: 0,
     })

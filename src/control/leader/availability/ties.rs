@@ -67,7 +67,8 @@ impl<'a> Layout<'a> {
             owner.update.order == UpdateOrder::StopFirst || all().skip(1).any(ServiceSpec::stops_first);
         let is_given_up = all().all(|spec| spec.container.options.lease)
             || is_interchangeable(self.cluster, owner, owner.replicas) && all().count() == 1;
-        if ties.is_empty() && runs_once && !is_fenced && !is_given_up && !owner.per_node {
+        let can_return = ties.iter().all(Obstacle::needs_command);
+        if can_return && runs_once && !is_fenced && !is_given_up && !owner.per_node {
             ties.push(Obstacle::RunsOnce);
         }
         ties

@@ -112,12 +112,16 @@ fn owner_follows_the_failover_of_its_sidecars_volume_unless_it_stops_first() {
         sidecar.disposable = vec!["/files".to_owned()];
         sidecar.update.order = UpdateOrder::StopFirst;
         let mut world = three_nodes();
-        world.begin(&project("shop", vec![owner, sidecar], vec![]), DeployKind::Deploy);
+        world.begin(&project("shop", vec![owner.clone(), sidecar], vec![]), DeployKind::Deploy);
         world.settle("shop/app");
+        // The same service with the other order, in another project.
+        owner.update.order = if wanted == 1 { UpdateOrder::StopFirst } else { UpdateOrder::StartFirst };
+        world.begin(&project("staging", vec![owner], vec![]), DeployKind::Deploy);
+        world.settle("staging/vpn");
 
         let voters = world.cluster.nodes.keys().copied().collect();
         let losses = Layout::new(&world.cluster, &world.down).losses(&voters);
-        assert_eq!(losses.is_empty(), wanted == 1, "{losses:?}");
+        assert_eq!(losses.iter().any(|it| it.workload.project.as_str() == "shop"), wanted == 0, "{losses:?}");
 
         world.down.extend(world.spread("shop/app").into_keys().map(NodeId));
         healthy_after(&mut world, grace());
