@@ -6,7 +6,7 @@ use std::num::NonZeroU16;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mill_fsm::{Alloc, Cluster, Runnable};
+use mill_fsm::{Alloc, Cluster};
 use mill_model::ingress::{IngressPath, IngressPort, IngressTable, SealedCertificate, SealedSecret};
 use mill_model::ports::Protocol;
 use mill_model::route::{ANY_HOST, ForwardAuth, PublishedPort};
@@ -200,10 +200,7 @@ fn replicas(
     port_in: impl Fn(&ServiceSpec) -> Option<NonZeroU16>,
 ) -> BTreeSet<SocketAddrV4> {
     let address = |alloc: &Arc<Alloc>| {
-        let own = match cluster.runnables.get(&alloc.version.hash)? {
-            Runnable::Service(spec) => port_in(spec),
-            Runnable::Task(_) => None,
-        };
+        let own = crate::service_of(cluster, alloc).and_then(&port_in);
         let endpoints = endpoints(cluster, alloc);
         let has =
             |number| endpoints.iter().find(|(port, _)| port.number == number && port.protocol == protocol);
@@ -271,6 +268,27 @@ mod tests {
             assert_eq!(mapped(0), ports(&table.ports[&at].replicas));
             assert_eq!(mapped(index), ports(&table.find("shop.test", "/").unwrap().replicas), "{routed}");
         }
+    }
+
+    #[test]
+    fn route_leads_to_its_earlier_port_after_a_failed_deploy() {
+        let mut world = World::new();
+        let mut web = web("v1", 80);
+        let admin = 81.try_into().unwrap();
+        web.container.ports.push(Port { name: None, number: admin, protocol: Protocol::Tcp });
+        world.begin(&project("shop", vec![web.clone()], vec![]), DeployKind::Deploy);
+        world.settle("shop/web");
+        let replicas = |world: &World| {
+            table(&world.cluster, &Rotation::default()).find("shop.test", "/").unwrap().replicas.clone()
+        };
+        let before = replicas(&world);
+
+        web.routes[0].port = admin;
+        world.fails.push(("broken", mill_model::Failure::Exited { code: 1 }));
+        world
+            .begin(&project("shop", vec![web, service("job", "broken", 1, &[])], vec![]), DeployKind::Deploy);
+        world.settle("shop/web");
+        assert_eq!(replicas(&world), before);
     }
 
     #[test]

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
-use mill_fsm::{Cluster, Runnable};
+use mill_fsm::Cluster;
 use mill_model::isolation::{Callers, IsolationTable};
 use mill_model::networks::unique_local;
 use mill_model::{NodeId, ServiceSpec, Workload};
@@ -17,13 +17,11 @@ use crate::networks::Memberships;
 /// The services that not all may reach, with those who may. Tasks in private mode are among them.
 pub fn closed_services(cluster: &Cluster) -> BTreeMap<Workload, BTreeSet<Callers>> {
     // A removed service stays closed until its last replica has stopped.
-    let running =
-        cluster.allocs.values().filter(|alloc| alloc.is_live() && !alloc.is_wanted()).filter_map(|alloc| {
-            match cluster.runnables.get(&alloc.version.hash)? {
-                Runnable::Service(spec) => Some((alloc.workload.clone(), &**spec)),
-                Runnable::Task(_) => None,
-            }
-        });
+    let running = cluster
+        .allocs
+        .values()
+        .filter(|alloc| alloc.is_live() && !alloc.is_wanted())
+        .filter_map(|alloc| Some((alloc.workload.clone(), crate::service_of(cluster, alloc)?)));
     let services: BTreeMap<Workload, &ServiceSpec> = running.chain(cluster.served_services()).collect();
     let memberships = Memberships::of(cluster);
     let of_networks = memberships.callers();

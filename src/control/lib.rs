@@ -29,3 +29,7 @@ pub mod stop_order;
 pub mod takeover;
 pub mod timeline;
 pub mod verdict;
+
+mod replica_spec;
+
+pub use replica_spec::service_of;

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use mill_api::why::{Reason, Why};
-use mill_control::leader::{awaited, explain, explain_spawn, is_given_up_when_lost, service_of};
+use mill_control::leader::{awaited, explain, explain_spawn, is_given_up_when_lost};
 use mill_control::prefetch::PrefetchState;
+use mill_control::service_of;
 use mill_fsm::{Alloc, StepReason, StepState};
 use mill_model::spec::UpdateOrder;
 use mill_model::{AllocId, AllocStatus, Ended, Failure, Phase, Workload};

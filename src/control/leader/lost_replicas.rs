@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mill_fsm::level::LEASES;
-use mill_fsm::{Alloc, Cluster, Command, Runnable};
+use mill_fsm::{Alloc, Cluster, Command};
 use mill_model::spec::UpdateOrder;
 use mill_model::template::Part;
 use mill_model::{AllocId, Phase, ServiceSpec};
@@ -16,6 +16,7 @@ use super::losses::{ended, lost};
 use super::sidecars::{Sidecars, stops_first};
 use super::{Decision, DownNodes, LeaderInput, stored_target};
 use crate::leases::{has_data, holds_lease};
+use crate::service_of;
 
 /// One leader's record of how long it has seen each replica as lost.
 ///
@@ -59,15 +60,6 @@ impl LostReplicas {
             decision.commands.push(Command::ReportAllocs { node: alloc.node, statuses: vec![status] });
         }
     }
-}
-
-/// Returns a replica's service as its own project has it. Equal services of two projects share one entry in
-/// [`Cluster::runnables`], although their settings for updates may differ.
-pub fn service_of<'a>(cluster: &'a Cluster, alloc: &Alloc) -> Option<&'a ServiceSpec> {
-    let Runnable::Service(shared) = cluster.runnables.get(&alloc.version.hash)? else { return None };
-    let own =
-        cluster.projects.get(&alloc.workload.project).and_then(|it| it.services.get(&alloc.workload.name));
-    Some(own.filter(|it| it.version.hash == alloc.version.hash).map_or(shared, |it| &it.spec))
 }
 
 /// Returns true if the leader ends a stop-first replica that stays lost.

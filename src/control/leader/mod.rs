@@ -61,7 +61,7 @@ pub use dependencies::awaited;
 pub use fetches::ahead;
 pub use forecast::{Forecast, forecast, in_order};
 pub use losses::probed_allocs;
-pub use lost_replicas::{LostReplicas, is_given_up_when_lost, service_of};
+pub use lost_replicas::{LostReplicas, is_given_up_when_lost};
 pub use mirror_room::MirrorRoom;
 pub use node_views::meets_constraints;
 use per_node::nodes_of;

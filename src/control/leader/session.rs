@@ -355,7 +355,7 @@ fn assignment(cluster: &Cluster, alloc: &Alloc) -> Option<Assignment> {
             Runnable::Task(_) => None,
         },
         deploy: alloc.deploy,
-        is_alone: super::service_of(cluster, alloc)
+        is_alone: crate::service_of(cluster, alloc)
             .is_some_and(|spec| spec.update.order == UpdateOrder::StopFirst),
         may_end: matches!(runnable, Runnable::Service(spec) if spec.may_end),
         failures: 0,

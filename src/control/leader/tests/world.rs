@@ -23,7 +23,7 @@ pub(crate) struct World {
     random: u64,
     next_port: u16,
     /// Failures of allocs by image. Others become healthy, or exit with 0 if they are tasks.
-    pub(super) fails: Vec<(&'static str, Failure)>,
+    pub(crate) fails: Vec<(&'static str, Failure)>,
     /// Images whose containers keep running after the stop signal.
     pub(super) finishing: Vec<&'static str>,
     pub(crate) fetching: PrefetchTracker,
