@@ -97,7 +97,7 @@ pub struct Images {
     pub copies_wanted: usize,
     /// By name, the newest first.
     pub images: Vec<Image>,
-    /// The deployed images of registries of which nodes keep a copy.
+    /// The deployed images of registries, with their copies.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub registry_copies: Vec<RegistryCopy>,
 }

@@ -7,6 +7,7 @@ use mill_api::images::{Image, RegistryCopy};
 use mill_control::leader::DownNodes;
 use mill_fsm::Cluster;
 use mill_fsm::image::PushedImage;
+use mill_fsm::level::REGISTRY_COPIES;
 use mill_model::{ImageId, ImageRef, NodeName, Workload};
 
 use crate::deploys::by;
@@ -31,14 +32,17 @@ pub fn images(cluster: &Cluster, down: &DownNodes) -> Vec<Image> {
     all.into_iter().map(show).collect()
 }
 
-/// Leaves out the images that no running node has.
+/// Empty during an upgrade from a version that keeps no copies.
 pub fn registry_copies(cluster: &Cluster, down: &DownNodes) -> Vec<RegistryCopy> {
+    if cluster.level < REGISTRY_COPIES {
+        return vec![];
+    }
     let show = |image: ImageRef| {
         let holders = cluster.holders_of(&image);
         let up = holders.difference(down).filter_map(|node| cluster.nodes.get(node));
         RegistryCopy { image, nodes: up.map(|node| node.facts.name.clone()).collect() }
     };
-    cluster.deployed_registry_images().into_iter().map(show).filter(|copy| !copy.nodes.is_empty()).collect()
+    cluster.deployed_registry_images().into_iter().map(show).collect()
 }
 
 /// Says why no node can give an image now. `None` if one can.

@@ -13,16 +13,16 @@ const REGISTRY_COPY_WAIT: Duration = Duration::from_mins(10);
 
 /// The images that the cluster keeps.
 #[derive(Debug, Default)]
-pub(super) struct Stored {
+pub(super) struct ClusterImages {
     pub(super) pushed: Vec<Image>,
     pub(super) pulled: Vec<RegistryCopy>,
 }
 
-pub(super) async fn list(api: &Api) -> Result<Stored, ClientError> {
+pub(super) async fn list(api: &Api) -> Result<ClusterImages, ClientError> {
     match api.images().await {
-        Ok(all) => Ok(Stored { pushed: all.images, pulled: all.registry_copies }),
+        Ok(all) => Ok(ClusterImages { pushed: all.images, pulled: all.registry_copies }),
         // The first releases have no pushed images.
-        Err(ClientError::Refused(error)) if error.code == Code::NotFound => Ok(Stored::default()),
+        Err(ClientError::Refused(error)) if error.code == Code::NotFound => Ok(ClusterImages::default()),
         Err(error) => Err(error),
     }
 }
@@ -34,9 +34,16 @@ pub(super) struct Remaining {
     pub(super) leaving: Vec<String>,
     /// The reason for each of the others.
     pub(super) staying: Vec<String>,
+    /// A warning for each image of a registry that no node has copied. The node may be the last one that can start it.
+    pub(super) uncopied: Vec<String>,
 }
 
-pub(super) fn remaining(images: &Stored, nodes: &[Node], drained: &NodeName, waited: Duration) -> Remaining {
+pub(super) fn remaining(
+    images: &ClusterImages,
+    nodes: &[Node],
+    drained: &NodeName,
+    waited: Duration,
+) -> Remaining {
     let keepers = || nodes.iter().filter(|node| node.state == NodeState::Ready).map(|node| &node.name);
     let is_safe = |holders: &[NodeName]| keepers().any(|keeper| holders.contains(keeper));
     let no_keeper = keepers().next().is_none().then_some("no other node is ready");
@@ -60,10 +67,17 @@ pub(super) fn remaining(images: &Stored, nodes: &[Node], drained: &NodeName, wai
             Some(reason) => remaining.staying.push(format!("  the image {name} stays: {reason}")),
         }
     }
+    let uncopied = images.pulled.iter().filter(|it| no_keeper.is_none() && it.nodes.is_empty());
+    remaining.uncopied.extend(uncopied.map(|it| {
+        format!(
+            "warning: no node has a copy of the image {}, so its start on another node needs the registry",
+            it.image.repository
+        )
+    }));
     remaining
 }
 
-impl Stored {
+impl ClusterImages {
     /// Keeps the images that exist, and that no other node has.
     pub(super) fn retain_only_on(&mut self, names: &[NodeName]) {
         self.pushed.retain(|image| {
@@ -93,13 +107,18 @@ mod tests {
                 image: "registry.test/report".parse().unwrap(),
                 nodes: holders.iter().map(|name| name.parse().unwrap()).collect(),
             };
-            let left =
-                remaining(&Stored { pushed: vec![], pulled: vec![copy] }, &nodes, &nodes[0].name, waited);
-            (left.leaving.len(), left.staying.len())
+            let left = remaining(
+                &ClusterImages { pushed: vec![], pulled: vec![copy] },
+                &nodes,
+                &nodes[0].name,
+                waited,
+            );
+            (left.leaving.len(), left.staying.len(), left.uncopied.len())
         };
-        assert_eq!(left(&["old-1", "old-2"], Duration::ZERO), (1, 0));
-        assert_eq!(left(&["old-1", "old-2"], REGISTRY_COPY_WAIT), (0, 1));
-        assert_eq!(left(&["old-1", "new"], Duration::ZERO), (0, 0));
-        assert_eq!(left(&["old-2"], Duration::ZERO), (0, 0));
+        assert_eq!(left(&["old-1", "old-2"], Duration::ZERO), (1, 0, 0));
+        assert_eq!(left(&["old-1", "old-2"], REGISTRY_COPY_WAIT), (0, 1, 0));
+        assert_eq!(left(&["old-1", "new"], Duration::ZERO), (0, 0, 0));
+        assert_eq!(left(&[], Duration::ZERO), (0, 0, 1));
+        assert_eq!(left(&["old-2"], Duration::ZERO), (0, 0, 0));
     }
 }

@@ -16,7 +16,7 @@ pub(super) struct Losses<'a> {
     volumes: Vec<Volume>,
     /// Volumes that are out of reach, and that only these nodes could recover.
     last_copies: Vec<Volume>,
-    images: images::Stored,
+    images: images::ClusterImages,
     /// Listed only if a volume has no backup on record.
     stored: Vec<StoredBackup>,
 }
@@ -157,7 +157,7 @@ mod tests {
             nodes: &nodes,
             volumes: lost.into(),
             last_copies: vec![],
-            images: images::Stored::default(),
+            images: images::ClusterImages::default(),
             stored,
         };
         let listed = "shop/queue (last backup: 2h ago)\n  \
@@ -195,7 +195,7 @@ mod tests {
                 nodes,
                 volumes: vec![],
                 last_copies: vec![],
-                images: images::Stored::default(),
+                images: images::ClusterImages::default(),
                 stored: vec![],
             }
             .fallback(&volume, fixtures::ago(0))

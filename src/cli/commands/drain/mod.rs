@@ -114,7 +114,7 @@ pub(crate) async fn drain(ui: &mut Ui<'_>, api: &Api, args: &DrainArgs) -> Resul
     for Node { name, .. } in &nodes {
         match empty(ui, api, name, time_left()).await? {
             // Several nodes are drained in order to remove them.
-            DrainOutcome::Nothing { keeps: Some(data @ (Kept::Volume | Kept::Image)), .. }
+            DrainOutcome::Nothing { keeps: Some(data @ (KeptData::Volume | KeptData::Image)), .. }
                 if nodes.len() > 1 =>
             {
                 return Err(CliError::new(Exit::Failed, format!("{name} still has {}", data.describe()))
@@ -181,7 +181,7 @@ pub(crate) async fn leave(ui: &mut Ui<'_>, api: &Api, args: &LeaveArgs) -> Resul
         }
     }
     let losses = Losses::find(api, std::slice::from_ref(&name)).await?;
-    // A volume is found again if the machine returns, so a script may go on. The server refuses the loss of an image only without `force`.
+    // A volume is found again if the machine returns, so a script may continue. The server refuses the loss of an image only without `force`.
     let yes = args.yes || ui.asks.is_none() && losses.reachable_image().is_none();
     losses.confirm(ui, yes).map_err(|error| CliError {
         hint: Some(format!(
@@ -233,7 +233,7 @@ fn tell(
 enum DrainOutcome {
     Nothing {
         node: Box<Node>,
-        keeps: Option<Kept>,
+        keeps: Option<KeptData>,
     },
     /// Something runs there, and the time is over.
     Some,
@@ -242,13 +242,13 @@ enum DrainOutcome {
 
 /// Data that no other node can take.
 #[derive(Clone, Copy)]
-enum Kept {
+enum KeptData {
     Volume,
     Image,
     Mirror,
 }
 
-impl Kept {
+impl KeptData {
     const fn describe(self) -> &'static str {
         match self {
             Self::Volume => "a volume",
@@ -288,10 +288,10 @@ async fn empty(
                         .collect::<Vec<_>>(),
                 );
                 if names.is_empty() {
-                    reasons().try_for_each(|reason| ui.say(&reason))?;
-                    let keeps = (data().next().map(|_| Kept::Volume))
-                        .or_else(|| images.staying.first().map(|_| Kept::Image))
-                        .or_else(|| mirrors::staying(&mirrored).next().map(|_| Kept::Mirror));
+                    reasons().chain(images.uncopied.clone()).try_for_each(|reason| ui.say(&reason))?;
+                    let keeps = (data().next().map(|_| KeptData::Volume))
+                        .or_else(|| images.staying.first().map(|_| KeptData::Image))
+                        .or_else(|| mirrors::staying(&mirrored).next().map(|_| KeptData::Mirror));
                     return Ok(DrainOutcome::Nothing { node: Box::new(node), keeps });
                 }
                 if names != said {
