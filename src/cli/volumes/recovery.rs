@@ -2,6 +2,7 @@
 
 use mill_api::Api;
 use mill_api::transfers::{REPLACED, Transfer, TransferKind};
+use mill_api::volumes::Volume;
 use mill_model::VolumeId;
 use mill_model::limits::DISK_RECLAIM_PERCENT;
 
@@ -40,4 +41,58 @@ pub(crate) async fn explain_undo(
         "the previous data is kept for a day: `mill volume revert {id} --to {}` brings it back",
         data.id
     ))
+}
+
+/// Warns if a restore or an import has filled an anonymous volume that no replica has. Several replicas get new volumes when their
+/// node fails, and keep those.
+pub(super) async fn warn_if_unused(ui: &mut Ui<'_>, api: &Api, done: &Transfer) -> Result<(), CliError> {
+    if !matches!(done.kind, TransferKind::Import | TransferKind::Restore) || done.failover {
+        return Ok(());
+    }
+    let mut volumes = api.volumes().await.unwrap_or_default();
+    volumes.retain(|volume| volume.project == done.project && !volume.deleted);
+    let filled = volumes.iter().filter(|volume| done.volumes.contains(&volume.name));
+    filled.filter_map(|volume| unused_warning(volume, &volumes)).try_for_each(|warning| ui.say(&warning))
+}
+
+/// Anonymous volumes of one service and path differ only in the number at the end of their names.
+fn unused_warning(filled: &Volume, all: &[Volume]) -> Option<String> {
+    fn stem(volume: &Volume) -> Option<&str> {
+        Some(volume.name.as_str().strip_prefix("anon-")?.rsplit_once('-')?.0)
+    }
+    let own = stem(filled).filter(|_| filled.used_by.is_none())?;
+    let other = all.iter().find(|it| it.used_by.is_some() && stem(it) == Some(own))?;
+    let service = format!("{}/{}", other.project, other.used_by.as_ref()?);
+    Some(format!(
+        "warning: no replica uses {}, because {service} has other volumes. A further replica gets an unused one. \
+         To replace a volume that is in use: `mill down`, `mill volume delete {}`, `mill up`",
+        filled.id(),
+        other.id()
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures;
+
+    #[test]
+    fn restored_volume_is_reported_if_the_replicas_have_others() {
+        let volume = |name: &str, user: Option<&str>| Volume {
+            name: name.parse().unwrap(),
+            used_by: user.map(|it| it.parse().unwrap()),
+            ..fixtures::volumes().remove(2)
+        };
+        let all = [
+            volume("anon-db-data-1", None),
+            volume("anon-db-data-3", Some("db")),
+            volume("anon-web-tmp-1", None),
+            volume("db-data-2", None),
+        ];
+        let warnings = all.each_ref().map(|it| unused_warning(it, &all));
+        assert_eq!(warnings.each_ref().map(Option::is_some), [true, false, false, false]);
+        assert!(
+            warnings[0].as_ref().unwrap().ends_with("`mill volume delete shop/anon-db-data-3`, `mill up`")
+        );
+    }
 }

@@ -48,6 +48,7 @@ pub(crate) async fn finish(
     begun: Transfer,
 ) -> Result<(), CliError> {
     let done = follow(ui, api, id, begun).await?;
+    super::recovery::warn_if_unused(ui, api, &done).await?;
     ui.answer(&done, |done, _| {
         let gap = done
             .gap_ms

@@ -64,7 +64,7 @@ impl<'a> Losses<'a> {
         if !self.volumes.is_empty() {
             ui.say(
                 "Their data stays on the disk. After the removal, their services can't start until the machine joins again \
-                 or you restore or reset the volumes.",
+                 or you restore or reset the volumes. One of several replicas starts with new anonymous volumes instead.",
             )?;
         }
 
