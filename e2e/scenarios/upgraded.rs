@@ -117,6 +117,8 @@ fn old_cluster(machine: &Machine, older: &Path, task_fields: &str) -> Result<Hos
     for host in hosts.all.iter().skip(1) {
         host.mill.feed(&["join", "10.77.0.1:4400", "--token", "-"], &token)?;
     }
+    // A deploy just after a daemon's restart may pass that node over. Rebalancing would then look like a restart.
+    hosts.all[0].mill.ok(&["settings", "rebalance=off"])?;
     hosts.all[0].mill.ok(&["node", "label", "node-3", "for=batch"])?;
     let image = hosts.image("apps:1");
     let task = format!(r#"image "{image}"; command "hello"; place label="for" is="batch"; {task_fields}"#);
