@@ -18,9 +18,9 @@ use std::num::NonZeroU16;
 use std::sync::Arc;
 
 use mill_drivers::error_chain;
+use mill_drivers::host::InterfaceAddress;
 use mill_drivers::mesh::{
-    Change, Interface, InterfaceAddress, Mesh as Driver, MeshBackend, MeshError, MeshSpec, PathMtus, Peer,
-    Peers, PlaneMesh,
+    Change, Interface, Mesh as Driver, MeshBackend, MeshError, MeshSpec, PathMtus, Peer, Peers, PlaneMesh,
 };
 use mill_drivers::node_directory::Identity;
 use mill_model::container_network::gateway;

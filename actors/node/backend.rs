@@ -21,7 +21,7 @@ use mill_api::recovery::{Restoration, RestoreRequest};
 use mill_api::{ApiError, Code};
 use mill_drivers::datapath::Mode;
 use mill_drivers::datapath::{InputRules, PathReport, PathTargets};
-use mill_drivers::host;
+use mill_drivers::disk_survey::DiskSurvey;
 use mill_drivers::ingress::PortOutcome;
 use mill_drivers::logs::Logs;
 use mill_drivers::mesh::Peers;
@@ -48,7 +48,7 @@ pub type Doctor = Arc<dyn Fn() -> BoxFuture<'static, Vec<Finding>> + Send + Sync
 pub(super) struct NodeBackend {
     pub(super) outside: NodeDrivers,
     pub(super) doctor: Doctor,
-    pub(super) disk_survey: Arc<host::DiskSurvey>,
+    pub(super) disk_survey: Arc<DiskSurvey>,
     pub(super) root: Address<Msg>,
     pub(super) home: Arc<NodeDirectory>,
     /// The daemon's tree.

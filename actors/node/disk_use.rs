@@ -5,9 +5,10 @@ use std::path::Path;
 
 use mill_actors::backend::DiskUse;
 use mill_api::top::DiskSpace;
-use mill_drivers::host::{self, DiskShares, DiskSurvey};
+use mill_drivers::data_directory;
+use mill_drivers::disk_survey::{DiskShares, DiskSurvey};
+use mill_drivers::host;
 use mill_drivers::node_drivers::Drivers;
-use mill_drivers::volumes::{self};
 use mill_model::Bytes;
 use mill_model::limits::DISK_FILLING_PERCENT;
 
@@ -29,7 +30,7 @@ pub(super) async fn measure(drivers: &Drivers, home: &Path, survey: &DiskSurvey)
             shares = by_kind(found, allocs.values().map(|bytes| bytes.0).sum(), space.used.0);
         }
     }
-    DiskUse { space, volume_space: space_at(&home.join(volumes::DIRECTORY)), allocs, shares }
+    DiskUse { space, volume_space: space_at(&home.join(data_directory::VOLUMES)), allocs, shares }
 }
 
 fn space_at(path: &Path) -> Option<DiskSpace> {

@@ -5,7 +5,8 @@ use std::net::{IpAddr, Ipv4Addr};
 use mill_actors::kit::Crash;
 use mill_api::daemon::{InitRequest, MeshKind};
 use mill_api::{ApiError, Code};
-use mill_drivers::mesh::{InterfaceAddress, Mesh, MeshError};
+use mill_drivers::host::InterfaceAddress;
+use mill_drivers::mesh::{Mesh, MeshError};
 use mill_model::networks::{is_reachable, overlap, usual};
 use mill_model::{Ipv4Net, Networks};
 

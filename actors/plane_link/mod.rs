@@ -23,9 +23,10 @@ use std::net::SocketAddrV4;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use mill_drivers::launcher::{LaunchEnd, Launcher};
 use mill_drivers::logs::Logs;
 use mill_drivers::mesh::PlaneMesh;
-use mill_drivers::process::{LaunchEnd, Launcher, ProcessError};
+use mill_drivers::process::ProcessError;
 use mill_model::dns::DnsTable;
 use mill_model::ingress::IngressTable;
 use mill_rpc::v1;

@@ -21,12 +21,13 @@ use mill_drivers::disk::{Crash, FakeDisk};
 use mill_drivers::dns::FakeNameServer;
 use mill_drivers::fakes::Fakes;
 use mill_drivers::ingress::FakeIngress;
+use mill_drivers::launcher::{LaunchEnd, Launcher};
 use mill_drivers::logs::{FakeLogs, Logs as _};
 use mill_drivers::mesh::FakeMesh;
 use mill_drivers::net::FakeNet;
 use mill_drivers::node_directory::NodeDirectory;
 use mill_drivers::node_drivers::NodeDrivers;
-use mill_drivers::process::{self, Launcher, ProcessError};
+use mill_drivers::process::ProcessError;
 use mill_drivers::random::SeededRandom;
 use mill_fsm::{Alloc, Cluster};
 use mill_model::node::NodeOffer;
@@ -99,9 +100,9 @@ impl Planes {
 
 #[async_trait]
 impl Launcher for Planes {
-    async fn run(&self) -> Result<process::LaunchEnd, ProcessError> {
+    async fn run(&self) -> Result<LaunchEnd, ProcessError> {
         if self.is_broken.load(Ordering::Relaxed) {
-            return Ok(process::LaunchEnd::Elsewhere);
+            return Ok(LaunchEnd::Elsewhere);
         }
         let ended = self.ended.notified();
         let (config, logs, mesh) = (self.config.clone(), self.logs.clone(), self.mesh.clone());
@@ -119,7 +120,7 @@ impl Launcher for Planes {
         if let Ok(Some(())) = started.await {
             ended.await;
         }
-        Ok(process::LaunchEnd::Elsewhere)
+        Ok(LaunchEnd::Elsewhere)
     }
 
     async fn keep_small(&self) -> Result<(), ProcessError> {

@@ -15,11 +15,12 @@ use crate::cgroups::{CgroupError, Cgroups};
 use crate::containerd::{Containerd, claimed_at};
 use crate::containers::managed_containerd::{ManagedContainerd, OwnConfig, OwnError};
 use crate::containers::{Containers as _, Runtime, RuntimeConfig};
+use crate::data_directory;
 use crate::datapath::KernelDatapath;
 use crate::mesh;
 use crate::mounts::{resolved, resolved_place};
 use crate::process;
-use crate::volumes::{self, LocalVolumes, MirroredCopies as _};
+use crate::volumes::{LocalVolumes, MirroredCopies as _};
 
 /// In the root of a containerd that has ever run: its records.
 const RECORDS: &str = "io.containerd.metadata.v1.bolt/meta.db";
@@ -158,7 +159,7 @@ impl MachineSweep {
     }
 
     fn volumes(&self) -> LocalVolumes {
-        let directory = self.place.data.join(volumes::DIRECTORY);
+        let directory = self.place.data.join(data_directory::VOLUMES);
         LocalVolumes::new(directory, &self.place.cgroup_parent, Arc::clone(&self.timings))
     }
 

@@ -58,7 +58,7 @@ pub use fake::FakeDatapath;
 pub use kernel::KernelDatapath;
 pub use mapping::{Mapping, MappingError, Pair};
 pub use network::firewall::{InputRules, TableGuard};
-pub(crate) use network::{ALIAS_PREFIX, in_namespace};
+pub(crate) use network::in_namespace;
 pub use network::{Attachment, NetworkError, PathReport, PathTargets};
 
 mod datagrams;

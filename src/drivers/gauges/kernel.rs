@@ -10,7 +10,7 @@ use rustix::process::getrlimit;
 
 use super::{Gauge, Gauges, Place, Resource};
 use crate::files::off_thread;
-use crate::{host, volumes};
+use crate::{data_directory, host};
 
 /// The files by which Debian and Ubuntu, and SUSE, ask for a reboot.
 const REBOOT_FLAGS: [&str; 2] = ["run/reboot-required", "run/reboot-needed"];
@@ -94,7 +94,7 @@ fn of_disks(data: &Path, places: Vec<Place>) -> Vec<Gauge> {
     for place in places {
         let path = match &place {
             Place::DataDirectory => data.to_owned(),
-            Place::Volumes => data.join(volumes::DIRECTORY),
+            Place::Volumes => data.join(data_directory::VOLUMES),
             Place::PushedImages => data.join("images"),
             Place::Path(path) => path.clone(),
         };

@@ -9,10 +9,10 @@ pub use mill_local::host::{Disk, disk, forbid_core_dumps, has_address, is_root};
 use mill_model::{Bytes, Millicores, Resources};
 use thiserror::Error;
 
-pub use self::disk_shares::{DiskShares, DiskSurvey};
+pub use self::interface_address::{InterfaceAddress, InterfaceAddressError};
 pub use self::uplink::Uplink;
 
-mod disk_shares;
+mod interface_address;
 pub mod resolvers;
 mod uplink;
 

@@ -9,6 +9,7 @@ use crate::cdi::HostDevices;
 use crate::clock::SystemClock;
 use crate::cloud::HttpCloud;
 use crate::containers::{ContainerError, Runtime, RuntimeConfig};
+use crate::data_directory;
 use crate::datapath::KernelDatapath;
 use crate::gauges::KernelGauges;
 use crate::images::{RegistrySettings, Store};
@@ -20,7 +21,7 @@ use crate::seal::ClusterSeal;
 use crate::ship::NetworkShipper;
 use crate::sockets::ProcSockets;
 use crate::store::{self, StoreWorkers};
-use crate::volumes::{self, LocalVolumes, LoopScratch};
+use crate::volumes::{LocalVolumes, LoopScratch};
 
 /// The real drivers, and the two among them that the daemon also uses directly when it starts or halts.
 pub struct HostDrivers {
@@ -48,8 +49,11 @@ impl HostDrivers {
             cache: data.join(store::DIRECTORY).join("files"),
         };
         let datapath = containers.datapath().clone();
-        let volumes =
-            LocalVolumes::new(data.join(volumes::DIRECTORY), &runtime.cgroup_parent, Arc::clone(timings));
+        let volumes = LocalVolumes::new(
+            data.join(data_directory::VOLUMES),
+            &runtime.cgroup_parent,
+            Arc::clone(timings),
+        );
         let drivers = Drivers {
             datapath: Arc::new(datapath.clone()),
             containers: Arc::new(containers),

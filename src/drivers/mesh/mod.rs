@@ -30,7 +30,6 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::num::NonZeroU16;
 use std::path::{Path, PathBuf};
-use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -39,6 +38,7 @@ use mill_model::container_network::RANGE_PREFIXES;
 use mill_model::{IpNet, Ipv4Net, MeshPublicKey};
 use thiserror::Error;
 
+use crate::host::InterfaceAddress;
 use crate::node_directory::NodeDirectoryError;
 
 #[cfg(any(test, feature = "fakes"))]
@@ -206,36 +206,6 @@ pub struct PeerState {
     pub sent: u64,
 }
 
-/// An address with the length of its network's prefix: `10.99.0.1/16`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct InterfaceAddress {
-    /// The address itself, not that of the network.
-    pub address: IpAddr,
-    pub prefix: u8,
-}
-
-/// A text that is no address with a prefix.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-#[error("an address with its network's prefix looks like `10.99.0.1/16`")]
-pub struct NetError;
-
-impl fmt::Display for InterfaceAddress {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.address, self.prefix)
-    }
-}
-
-impl FromStr for InterfaceAddress {
-    type Err = NetError;
-    fn from_str(text: &str) -> Result<Self, NetError> {
-        let (address, prefix) = text.split_once('/').ok_or(NetError)?;
-        let address: IpAddr = address.parse().map_err(|_| NetError)?;
-        let longest = if address.is_ipv4() { 32 } else { 128 };
-        let prefix = prefix.parse().ok().filter(|prefix| *prefix <= longest).ok_or(NetError)?;
-        Ok(Self { address, prefix })
-    }
-}
-
 /// Something that wasn't as it should be, and is now.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
@@ -357,19 +327,4 @@ async fn aside<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, MeshError> + Send + 'static,
 ) -> Result<T, MeshError> {
     crate::files::off_thread(work).await.unwrap_or(Err(MeshError::Interrupted))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_address_with_a_prefix_reads_back_what_it_prints_and_nothing_else_is_one() {
-        for text in ["10.99.0.1/16", "fd6d:696c:6c00::1/64", "10.99.0.1/32", "::1/128"] {
-            assert_eq!(text.parse::<InterfaceAddress>().unwrap().to_string(), text);
-        }
-        for bad in ["", "10.99.0.1", "10.99.0.1/33", "::1/129", "10.99/16", "10.99.0.1/-1"] {
-            assert_eq!(bad.parse::<InterfaceAddress>(), Err(NetError), "{bad}");
-        }
-    }
 }

@@ -40,7 +40,7 @@ const HEAD: usize = 12;
 pub(super) fn networks(owner: &Owner) -> Result<Vec<Ipv4Net>, MeshError> {
     let links = netlink::link::all().map_err(refused("list interfaces"))?;
     let of_containers =
-        links.into_iter().filter(|link| link.alias.starts_with(crate::datapath::ALIAS_PREFIX));
+        links.into_iter().filter(|link| link.alias.starts_with(netlink::link::CONTAINER_ALIAS_PREFIX));
     let own: Vec<u32> = owner.links()?.into_iter().chain(of_containers).map(|link| link.index).collect();
     let answers = all().map_err(refused("list routes"))?;
     let mut networks: Vec<Ipv4Net> = answers.iter().filter_map(|answer| read(answer, &own)).collect();

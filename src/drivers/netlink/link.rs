@@ -7,6 +7,9 @@ use rustix::io::Errno;
 
 use super::{ACKNOWLEDGED, DUMP, Request, attribute};
 
+/// The beginning of the aliases of the interfaces that Mill creates for containers.
+pub(crate) const CONTAINER_ALIAS_PREFIX: &str = "mill:";
+
 /// The kind of the request (linux/rtnetlink.h).
 const GET_LINK: u16 = 18;
 

@@ -8,7 +8,7 @@ use kdl::{KdlDocument, KdlError, KdlNode, KdlValue};
 use mill_model::{MeshPeer, NodeId, NodeName};
 use thiserror::Error;
 
-use crate::mesh::InterfaceAddress;
+use crate::host::InterfaceAddress;
 use crate::net::ListenAddress;
 
 /// Version of the file's form.

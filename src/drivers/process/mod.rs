@@ -1,11 +1,10 @@
-//! Coordinates processes on one machine: one instance of a kind per directory, a socket for root alone, a state file
-//! that is replaced atomically, and the start of another process that outlives this one.
+//! Coordinates processes on one machine: one instance of a kind per directory, a socket for root alone, and a state
+//! file that is replaced atomically.
 
 mod atomic_file;
 mod lock;
 mod said;
 mod socket;
-mod spawn;
 #[cfg(test)]
 mod tests;
 
@@ -22,7 +21,6 @@ pub use lock::Lock;
 pub use said::{SAID_BYTES_MAX, append_to, keep_small, older};
 pub(crate) use socket::listens;
 pub use socket::{listen, listener};
-pub use spawn::{DetachedProcess, LaunchEnd, Launcher, Starter};
 
 /// Lets this process open as many files as its hard limit allows. A shell gives it 1,024, which a few hundred visitors use up.
 pub fn allow_all_files() {
@@ -63,7 +61,10 @@ pub enum ProcessError {
     Damaged { path: PathBuf },
 }
 
-fn failed(doing: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> ProcessError {
+pub(crate) fn failed(
+    doing: &'static str,
+    path: impl Into<PathBuf>,
+) -> impl FnOnce(io::Error) -> ProcessError {
     let path = path.into();
     move |source| ProcessError::Io { doing, path, source }
 }

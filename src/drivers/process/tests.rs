@@ -102,27 +102,6 @@ async fn of_many_who_write_a_state_at_once_the_last_one_is_kept() {
 }
 
 #[tokio::test]
-async fn another_process_has_its_own_session_and_its_words_are_kept() {
-    let directory = tempfile::tempdir().unwrap();
-    let output = directory.path().join("plane.log");
-    let script = "read -r _ _ _ _ _ session _ < /proc/self/stat; echo session $session of $$; exit 7";
-    let other = DetachedProcess {
-        program: "/bin/sh".into(),
-        arguments: ["-c", script].map(Into::into).to_vec(),
-        output: output.clone(),
-        held: std::sync::Arc::default(),
-    };
-    let LaunchEnd::Status(status) = other.run().await.unwrap() else { panic!("not a process") };
-    assert_eq!(status.code(), Some(7));
-    let said = std::fs::read_to_string(output).unwrap();
-    let words: Vec<&str> = said.split_whitespace().collect();
-    assert_eq!(words.len(), 4, "{said}");
-    assert_eq!(words[1], words[3], "the process leads its own session: {said}");
-    let absent = DetachedProcess { program: "/nonexistent".into(), ..other };
-    assert!(matches!(absent.run().await, Err(ProcessError::Io { doing: "start", .. })));
-}
-
-#[tokio::test]
 async fn what_a_process_says_is_kept_small_while_it_says_it() {
     use std::io::Write as _;
 

@@ -32,7 +32,7 @@ impl Stores for FakeStores {
             fs::read(&index).ok().and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default();
         let copy = |from: &Path, to: &Path| -> io::Result<()> {
             fs::create_dir_all(to)?;
-            tree::copy(&File::open(from)?, &File::open(to)?, &|| true)
+            mill_local::tree::linux::copy(&File::open(from)?, &File::open(to)?, &|| true)
         };
         let write = |all: &[Snapshot]| fs::write(&index, serde_json::to_vec(all)?);
         let snapshots = match task {

@@ -11,7 +11,7 @@ use rustix::io::{FdFlags, fcntl_setfd};
 use tracing::{info, warn};
 
 use super::ServiceManager;
-use crate::handover::{SocketName, Sockets};
+use crate::plane_sockets::{SocketName, Sockets};
 
 /// The first descriptor that is passed (sd_listen_fds(3)).
 const FIRST: RawFd = 3;

@@ -1,8 +1,10 @@
 //! Tests mirrors on real directories. They give files away, so they need root.
 
 use std::fs;
+use std::fs::File;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, lchown, symlink};
 use std::path::Path;
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 

@@ -17,7 +17,8 @@ use mill_model::{AllocId, Bytes, limits};
 use rustix::mount::UnmountFlags;
 
 use super::programs::run;
-use super::{EphemeralVolumes, IMAGE_VOLUMES, LAYER, VolumeError, nfs, system};
+use super::{EphemeralVolumes, LAYER, VolumeError, nfs, system};
+use crate::data_directory::IMAGE_VOLUMES;
 use crate::files::Measurement;
 use crate::{files, mounts};
 

@@ -54,14 +54,8 @@ mod stamp;
 mod standby;
 mod starts;
 
-/// Name of the directory of persistent volumes, within a node's data directory.
-pub const DIRECTORY: &str = "volumes";
-
 /// Name of the file system for a container's own layer. No volume can have it.
 const LAYER: &str = "_layer";
-
-/// Name of the directory in that file system that has the `VOLUME`s of the image.
-pub(crate) const IMAGE_VOLUMES: &str = "volumes";
 
 /// A node's ephemeral volumes.
 #[async_trait]

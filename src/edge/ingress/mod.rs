@@ -56,8 +56,9 @@ use std::time::Instant;
 
 use async_trait::async_trait;
 use mill_drivers::error_chain;
-use mill_drivers::handover::{SocketName, SocketStore};
+use mill_drivers::handover::SocketStore;
 use mill_drivers::ingress::{Ingress, IngressError, PortOutcome};
+use mill_drivers::plane_sockets::SocketName;
 use mill_drivers::seal::ClusterSeal;
 use mill_drivers::sockets::{PortFilter, ProcSockets, Sockets as _};
 use mill_model::Timings;

@@ -19,23 +19,23 @@ use mill_api::client::ClientError;
 use mill_api::daemon::{InitRequest, MeshKind};
 use mill_cli::{BackupSettings, CliError, Exit};
 use mill_drivers::acme::AcmeClient;
-use mill_drivers::backup_file;
 use mill_drivers::clock::{Clock as _, SystemClock};
 use mill_drivers::containers::RuntimeConfig;
+use mill_drivers::data_directory;
 use mill_drivers::datapath::{KernelDatapath, Mode};
 use mill_drivers::disk::RealDisk;
-use mill_drivers::host;
+use mill_drivers::launcher::{DetachedProcess, Starter};
 use mill_drivers::logs::FileLogs;
 use mill_drivers::machine::HostDrivers;
 use mill_drivers::mesh::KernelMesh;
 use mill_drivers::net::TlsNet;
 use mill_drivers::node_directory::NodeDirectory;
 use mill_drivers::node_drivers::{Drivers, NodeDrivers};
-use mill_drivers::process::{DetachedProcess, Starter};
 use mill_drivers::random::KernelRandom;
 use mill_drivers::seal::ClusterSeal;
 use mill_drivers::systemd::{NotifyState, ServiceManager};
-use mill_drivers::volumes::{self, check_mirror_support, has_large_sectors};
+use mill_drivers::volumes::{check_mirror_support, has_large_sectors};
+use mill_drivers::{backup_file, host};
 use mill_model::Timings;
 use mill_model::node::NodeOffer;
 use tokio::runtime::Handle;
@@ -227,7 +227,7 @@ fn arguments(
             mounts: config.mounts.clone(),
             used_networks: used_networks(config),
             mirrors,
-            large_sectors: mirrors && has_large_sectors(&config.data_dir.join(volumes::DIRECTORY)),
+            large_sectors: mirrors && has_large_sectors(&config.data_dir.join(data_directory::VOLUMES)),
             ..NodeOffer::default()
         },
         version: crate::VERSION.to_owned(),

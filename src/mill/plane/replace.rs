@@ -5,7 +5,8 @@ use std::ffi::OsString;
 use mill_cli::{CliError, Exit};
 use mill_drivers::clean_up;
 use mill_drivers::handover::{self, HandoverError};
-use mill_drivers::process::{DetachedProcess, listener};
+use mill_drivers::launcher::DetachedProcess;
+use mill_drivers::process::listener;
 use mill_drivers::systemd::ServiceManager;
 use mill_model::Timings;
 

@@ -11,13 +11,13 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
+use mill_local::tree::linux as tree;
 use rustix::fs::{AtFlags, Mode, OFlags, RenameFlags};
 use rustix::io::Errno;
 
 use super::files::Files;
 use super::{Identity, Ownership};
 use crate::containers::{Mount, MountOwner, StartError};
-use crate::tree;
 
 const INCOMPLETE: &str = ".mill-copying";
 const COMPLETE: &str = ".mill-copied";

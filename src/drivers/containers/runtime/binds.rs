@@ -10,13 +10,13 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
+use mill_local::tree::linux as tree;
 use mill_model::spec::{ConfigFile, NodeMount};
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, fstat, openat2};
 use rustix::io::Errno;
 
 use crate::bind_source::check_access;
 use crate::containers::{Launch, Mount, MountOwner, StartError, rootfs};
-use crate::tree;
 
 /// A path of the node that may be mounted.
 pub(super) struct NodePath {

@@ -26,7 +26,9 @@ pub(super) fn relocate(mut mounts: Vec<Mount>, place: &Path, name: &str) -> io::
     for entry in fs::read_dir(place)? {
         let entry = entry?;
         // `lost+found` stays, since fsck needs it.
-        if !["lost+found", KEPT, crate::volumes::IMAGE_VOLUMES].iter().any(|kept| entry.file_name() == *kept)
+        if !["lost+found", KEPT, crate::data_directory::IMAGE_VOLUMES]
+            .iter()
+            .any(|kept| entry.file_name() == *kept)
         {
             fs::remove_dir_all(entry.path())?;
         }

@@ -35,15 +35,12 @@ use self::programs::{Hook, Programs};
 use super::pins::Pins;
 use super::{DatapathError, netns};
 use crate::host::Uplink;
-use crate::netlink::link::{self, Link};
+use crate::netlink::link::{self, CONTAINER_ALIAS_PREFIX, Link};
 use crate::{dns, sockets};
 
 /// The prefix of the node's ends of the veth pairs. Firewall rules match it.
 const VETH_PREFIX: &str = "mill-";
 const VXLAN: &str = "millvx0";
-
-/// The beginning of the aliases of these interfaces.
-pub(crate) const ALIAS_PREFIX: &str = "mill:";
 
 /// With VXLAN's 50 bytes, such a packet fits into the 1,450 of the narrowest common cloud networks.
 const VXLAN_MTU: u16 = 1400;
@@ -71,7 +68,7 @@ pub(super) struct NodeNetwork {
 impl NodeNetwork {
     /// `cgroup_parent` tells this Mill from others on the machine.
     pub(super) fn new(pins: Pins, cgroup_parent: &str) -> Self {
-        let owner = format!("{ALIAS_PREFIX}{:08x}", crc32fast::hash(cgroup_parent.as_bytes()));
+        let owner = format!("{CONTAINER_ALIAS_PREFIX}{:08x}", crc32fast::hash(cgroup_parent.as_bytes()));
         Self {
             pins,
             owner,

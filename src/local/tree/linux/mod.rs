@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{Dir, Mode, OFlags, ResolveFlags};
 use rustix::io::Errno;
 
-use super::{Ownership, at};
+use super::{Kind, OpenEntry, Ownership, at};
 pub use walk::Walk;
 pub use writer::{PAGE_BYTES, TreeWriter};
 
@@ -31,6 +31,22 @@ const ATTRIBUTES: [&[u8]; 3] = [b"user.", b"security.capability", b"system.posix
 
 /// Longest list or value of extended attributes (xattr(7)).
 const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
+
+/// Copies the entries of `from` into the directory `to`. Fails as soon as the copy isn't wanted any more.
+pub fn copy(from: &File, to: &File, is_wanted: &dyn Fn() -> bool) -> io::Result<()> {
+    let check = || if is_wanted() { Ok(()) } else { Err(io::Error::from(Errno::CANCELED)) };
+    let mut writer = TreeWriter::new(to.try_clone()?, Ownership::Exact).keeping_root();
+    for found in Walk::new(from.try_clone()?, PathBuf::new()) {
+        check()?;
+        let OpenEntry { entry, file, .. } = found?;
+        writer.create(&entry)?;
+        if let (Kind::File { .. }, Some(file)) = (&entry.kind, file) {
+            writer.fill(file)?;
+        }
+    }
+    writer.finish()?;
+    check()
+}
 
 /// Opens a path of a container as its programs would find it, without reading it.
 fn find_in(root: &File, path: &Path, follows_link: bool) -> io::Result<File> {

@@ -3,9 +3,9 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use crate::data_directory;
 use crate::files::{Measurement, tree_bytes};
 use crate::images::BuildCaches;
-use crate::volumes;
 
 /// Bytes on the file system of the data directory.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -36,7 +36,7 @@ fn measure(data: &Path, snapshots: Option<&Path>) -> Option<DiskShares> {
     let bytes =
         |path: &Path| if path.metadata().is_ok_and(|it| it.dev() == device) { tree_bytes(path) } else { 0 };
     Some(DiskShares {
-        volumes: bytes(&data.join(volumes::DIRECTORY)),
+        volumes: bytes(&data.join(data_directory::VOLUMES)),
         logs: bytes(&data.join("logs")) + bytes(&data.join("allocs")),
         scratch: bytes(&data.join("scratch")),
         pushed_images: bytes(&data.join("images"))

@@ -9,8 +9,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use async_trait::async_trait;
 use tokio::process::Command;
 
-use super::{ProcessError, append_to, failed, keep_small};
-use crate::handover::{self, Inheritance, Sockets};
+use crate::handover::{self, Inheritance};
+use crate::plane_sockets::Sockets;
+use crate::process::{ProcessError, append_to, failed, keep_small};
 use crate::systemd;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -154,5 +155,31 @@ fn own_session(command: &mut Command) {
     // its number allocates nothing.
     unsafe {
         command.pre_exec(|| rustix::process::setsid().map(drop).map_err(io::Error::from));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn another_process_has_its_own_session_and_its_words_are_kept() {
+        let directory = tempfile::tempdir().unwrap();
+        let output = directory.path().join("plane.log");
+        let script = "read -r _ _ _ _ _ session _ < /proc/self/stat; echo session $session of $$; exit 7";
+        let other = DetachedProcess {
+            program: "/bin/sh".into(),
+            arguments: ["-c", script].map(Into::into).to_vec(),
+            output: output.clone(),
+            held: Arc::default(),
+        };
+        let LaunchEnd::Status(status) = other.run().await.unwrap() else { panic!("not a process") };
+        assert_eq!(status.code(), Some(7));
+        let said = std::fs::read_to_string(output).unwrap();
+        let words: Vec<&str> = said.split_whitespace().collect();
+        assert_eq!(words.len(), 4, "{said}");
+        assert_eq!(words[1], words[3], "the process leads its own session: {said}");
+        let absent = DetachedProcess { program: "/nonexistent".into(), ..other };
+        assert!(matches!(absent.run().await, Err(ProcessError::Io { doing: "start", .. })));
     }
 }
