@@ -7,8 +7,8 @@ use std::time::Duration;
 use mill_api::recovery::Backup;
 use mill_api::secrets::Value;
 use mill_control::backups::History;
+use mill_drivers::certificates::ClusterKeys;
 use mill_drivers::error_chain;
-use mill_drivers::node_directory::ClusterKeys;
 use mill_drivers::seal::Seal;
 use mill_drivers::store::{
     JOB_RETRY_TIME, SaveSource, StoreAccess, StoreAnswer, StoreError, StoreRequest, StoreTask, Stores,

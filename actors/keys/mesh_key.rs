@@ -11,7 +11,7 @@
 //! - **One node after the other**, by their numbers: two nodes that change at once would look for each other by keys
 //!   that neither uses any more.
 
-use mill_drivers::mesh::{MeshError, MeshKeys};
+use mill_drivers::mesh_keys::{MeshKeyError, MeshKeys};
 use mill_gossip::Liveness;
 use mill_model::NodeId;
 use tracing::info;
@@ -48,7 +48,7 @@ impl NodeKeys {
             && cluster.nodes.keys().all(|node| *node == identity.node || knows(node))
     }
 
-    pub(super) fn use_next_key(&mut self) -> Result<(), MeshError> {
+    pub(super) fn use_next_key(&mut self) -> Result<(), MeshKeyError> {
         self.next_key = None;
         let next = self.node.channels.mesh_keys.borrow().get(1).copied();
         if let Some(next) = next.filter(|_| self.may_use_next_key()) {
@@ -61,7 +61,7 @@ impl NodeKeys {
 }
 
 /// Makes the next key, unless one is on its way.
-pub(super) fn make_next_key(node: &MemberContext) -> Result<(), MeshError> {
+pub(super) fn make_next_key(node: &MemberContext) -> Result<(), MeshKeyError> {
     if node.channels.mesh_keys.borrow().len() == 1 {
         let next = MeshKeys::of(node.home.path()).make(&*node.outside.random)?;
         node.channels.mesh_keys.send_modify(|keys| keys.push(next));

@@ -1,6 +1,6 @@
 //! Creates new shared keys, encrypted for the nodes of the cluster.
 
-use mill_drivers::node_directory::Keys;
+use mill_drivers::certificates::Keys;
 use mill_drivers::seal::seal_for_nodes;
 use mill_fsm::{CaRotation, Cluster, KeyRotation, RetiringCa, SealedClusterKey};
 use mill_model::{ClusterKeyId, MeshPublicKey, SecretBox, Timestamp, limits};

@@ -19,10 +19,10 @@ use std::sync::Arc;
 
 use mill_drivers::error_chain;
 use mill_drivers::host::InterfaceAddress;
+use mill_drivers::identity::Identity;
 use mill_drivers::mesh::{
     Change, Interface, Mesh as Driver, MeshBackend, MeshError, MeshSpec, PathMtus, Peer, Peers, PlaneMesh,
 };
-use mill_drivers::node_directory::Identity;
 use mill_model::container_network::gateway;
 use mill_model::networks::unique_local;
 use mill_model::{MeshPeer, MeshPublicKey, Timings, mesh};

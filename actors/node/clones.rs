@@ -3,7 +3,7 @@
 use mill_actors::clones::{refuse_if_marked, running_at};
 use mill_actors::kit::Crash;
 use mill_drivers::error_chain;
-use mill_drivers::node_directory::Identity;
+use mill_drivers::identity::Identity;
 use mill_model::networks::is_reachable;
 use tracing::warn;
 

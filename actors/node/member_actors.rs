@@ -27,11 +27,14 @@ use mill_actors::services::{self, Resolvers, Services};
 use mill_actors::volumes::{self, TransferService, Volumes};
 use mill_actors::withdrawal::{Batches, Withdrawal};
 use mill_actors::{alloc, jobs, plane_link, remote_agent};
+use mill_drivers::certificates::TlsPublicKey;
 use mill_drivers::datapath::{MeshNet, NodeNet};
-use mill_drivers::dns;
+use mill_drivers::identity::Identity;
 use mill_drivers::images::BuildCaches;
-use mill_drivers::mesh::{MeshError, MeshKeys, PlaneMesh};
-use mill_drivers::node_directory::{self, Identity, TlsPublicKey};
+use mill_drivers::mesh::PlaneMesh;
+use mill_drivers::mesh_keys::{MeshKeyError, MeshKeys};
+use mill_drivers::net::ListenAddress;
+use mill_drivers::{dns, node_directory};
 use mill_gossip::machine_probes;
 use mill_model::networks::{is_reachable, unique_local};
 use mill_model::{MeshPublicKey, NodeId, mesh};
@@ -163,7 +166,7 @@ impl Node {
     }
 
     /// Returns this node's key of the mesh, and makes one if there is none.
-    pub(super) fn find_mesh_key(&self) -> Result<MeshPublicKey, MeshError> {
+    pub(super) fn find_mesh_key(&self) -> Result<MeshPublicKey, MeshKeyError> {
         let keys = MeshKeys::of(self.args.home.path());
         let known = keys.public()?;
         let known = if known.is_empty() { vec![keys.make(&*self.args.outside.random)?] } else { known };
@@ -199,7 +202,8 @@ impl Node {
         ctx.spawn_child::<Datapath>("datapath", args, Restart::Forever)?;
         let probes = ProbeTable {
             node: identity.node,
-            listen: is_reachable(&identity.address()).then(|| identity.place(machine_probes::PORT)),
+            listen: is_reachable(&identity.address())
+                .then(|| ListenAddress::of(identity, machine_probes::PORT)),
             cgroup_parent: self.args.settings.cgroup_parent.clone(),
         };
         let args = services::Args {
@@ -258,7 +262,7 @@ impl Node {
         let routes = routes.add_service(TransfersServer::new(TransferService(member.volumes.clone())));
         let args = rpc::Args {
             net: self.args.outside.net.clone(),
-            at: identity.place(rpc::PORT),
+            at: ListenAddress::of(identity, rpc::PORT),
             routes,
             cluster: published.known.subscribe(),
             congestion_factor: published.congestion_factor.subscribe(),
@@ -266,7 +270,7 @@ impl Node {
         ctx.spawn_child::<Rpc>("rpc", args, Restart::Forever)?;
         let args = gossip::Args {
             net: self.args.outside.net.clone(),
-            at: identity.place(gossip::PORT),
+            at: ListenAddress::of(identity, gossip::PORT),
             node,
             seal: self.channels.gossip_seal.subscribe(),
             random: self.args.outside.random.clone(),

@@ -6,7 +6,7 @@ use std::path::Path;
 use mill_api::Api;
 use mill_api::nodes::RemoveQuery;
 use mill_api::routes::{ExternalAccount, SetIssuer};
-use mill_drivers::mesh::MeshKeys;
+use mill_drivers::mesh_keys::MeshKeys;
 use mill_drivers::seal::{ClusterKey, ClusterSeal, Seal as _, SealError, open_for_node};
 use mill_fsm::Cluster;
 use mill_model::{NodeName, Roles, SecretBox, SecretId, Timings};

@@ -26,9 +26,9 @@ use tokio::time::timeout;
 use tracing::warn;
 
 use super::{Acme, AcmeError, CertificateRequest, NewAccount, NewCertificate, RenewalWindow};
+use crate::certificates::{Validity, authority_key_and_serial};
 use crate::dns_provider::Challenge;
 use crate::error_chain;
-use crate::node_directory::{Validity, authority_key_and_serial};
 
 /// Type of the problem that a server reports if it doesn't know the account that signed a request.
 const UNKNOWN_ACCOUNT: &str = "urn:ietf:params:acme:error:accountDoesNotExist";
@@ -111,7 +111,7 @@ impl AcmeClient {
 
     async fn finalize(&self, order: &mut Order, host: &str) -> Result<NewCertificate, AcmeError> {
         let key =
-            crate::node_directory::generate_tls_key().map_err(|error| AcmeError::Protocol(error.into()))?;
+            crate::certificates::generate_tls_key().map_err(|error| AcmeError::Protocol(error.into()))?;
         order.finalize_csr(&request(host, &key).map_err(|error| AcmeError::Protocol(error.into()))?).await?;
         let chain = order.poll_certificate(&self.retries()).await?;
         let validity = Validity::of_pem(&chain).map_err(|error| AcmeError::Protocol(error.into()))?;

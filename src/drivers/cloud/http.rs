@@ -13,7 +13,7 @@ use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
 use super::{Account, Change, Cloud, CloudError, VolumeListing, digitalocean, hetzner};
-use crate::images::machine_tls;
+use crate::trust::machine_tls;
 
 /// Devices of volumes have their links here. A volume with another path might be the node's own disk.
 const DEVICES: &str = "/dev/disk/by-id/";

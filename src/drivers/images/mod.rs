@@ -24,7 +24,6 @@ pub use layers::{LayerMatches, Patch};
 pub use logins::{CredentialHelper, CredentialHelperError, Login, Logins};
 pub use manifest::architecture;
 pub use moved_data::{ImageChange, MovedData};
-pub(crate) use registry::trust::machine_tls;
 pub use registry::{Mirror, RegistrySettings, is_of_node};
 pub use registry_copies::RegistryCopies;
 pub use store::Store;

@@ -11,7 +11,7 @@ use rustls::sign::CertifiedKey;
 use thiserror::Error;
 use webpki::EndEntityCert;
 
-use crate::node_directory::Validity;
+use crate::certificates::Validity;
 
 /// Reason why nodes couldn't show a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]

@@ -12,12 +12,12 @@ use rustix::io::Errno;
 use rustix::net::netlink::GENERIC;
 
 use super::difference::{ActualDevice, ActualPeer, KnownEndpoints, PutPeer, Step, steps};
-use super::keys::MeshKeys;
 use super::link::{Links, Owner};
 use super::{
     Change, Mesh, MeshBackend, MeshError, MeshSpec, PathMtus, PeerState, Peers, aside, path, refused, routes,
     tunnel,
 };
+use crate::mesh_keys::MeshKeys;
 use crate::netlink::{ACKNOWLEDGED, DUMP, Request, attribute, attributes, generic};
 
 /// Commands of the WireGuard family (linux/wireguard.h).

@@ -22,14 +22,14 @@
 //!   drops the pieces is measured (`path.rs`).
 //! - **A key is replaced without a message.** Peers know both keys for a while. A node's addresses belong to the key
 //!   with which its packets arrived last. No message could announce that in time, since messages take this very path.
-//! - **Private keys are in one file** ([`MeshKeys`]) and in no table: an interface names its public half.
+//! - **Private keys are in one file** ([`crate::mesh_keys::MeshKeys`]) and in no table: an interface names its public half.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::num::NonZeroU16;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -39,12 +39,11 @@ use mill_model::{IpNet, Ipv4Net, MeshPublicKey};
 use thiserror::Error;
 
 use crate::host::InterfaceAddress;
-use crate::node_directory::NodeDirectoryError;
+use crate::mesh_keys::MeshKeyError;
 
 #[cfg(any(test, feature = "fakes"))]
 pub use fake::FakeMesh;
 pub use kernel::KernelMesh;
-pub use keys::{MeshKey, MeshKeys};
 pub(crate) use routes::{MTU_V6_MIN, claim, routes_of};
 pub use tunnel::TunnelMesh;
 
@@ -52,7 +51,6 @@ mod difference;
 #[cfg(any(test, feature = "fakes"))]
 mod fake;
 mod kernel;
-mod keys;
 mod link;
 mod path;
 mod routes;
@@ -248,21 +246,8 @@ impl fmt::Display for Change {
 /// Error of setting up the mesh, or of a part of it.
 #[derive(Debug, Clone, Error)]
 pub enum MeshError {
-    /// The file of keys can't be read or written.
-    #[error("the node's mesh keys can't be used")]
-    Keys { source: Arc<NodeDirectoryError> },
-    #[error("{path} holds no mesh keys")]
-    Mangled { path: PathBuf },
-    /// The private half isn't there.
-    #[error("{path} has no private key for {key}")]
-    NoKey {
-        path: PathBuf,
-        /// Its public half.
-        key: MeshPublicKey,
-    },
-    /// No new key can be drawn.
-    #[error("failed to generate a mesh key")]
-    Random { source: Arc<crate::random::RandomError> },
+    #[error(transparent)]
+    Key(#[from] MeshKeyError),
     /// There is an interface of that name, and it isn't this Mill's.
     #[error("the interface {name} belongs to another program")]
     Taken { name: String },

@@ -23,11 +23,12 @@ use mill_model::{Ipv4Net, NodeId, TlsKeyPin};
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncWrite};
 
+use crate::identity::Identity;
+
 #[cfg(any(test, feature = "fakes"))]
 pub use fake::{FakeDatagrams, FakeNet, FakeNetwork, FakeStream};
 pub use send_queue::unacknowledged;
 pub use tls::TlsNet;
-pub(crate) use tls::{names, names_address};
 pub use watched::WatchedStream;
 
 #[cfg(any(test, feature = "fakes"))]
@@ -76,6 +77,14 @@ pub enum ListenAddress {
 }
 
 impl ListenAddress {
+    /// Returns a node's address for a port that only other nodes may reach.
+    pub fn of(node: &Identity, port: u16) -> Self {
+        match node.mesh {
+            Some(mesh) => Self::Mesh { at: SocketAddr::new(mesh.address, port), prefix: mesh.prefix },
+            None => Self::Advertised(SocketAddr::new(node.advertise, port)),
+        }
+    }
+
     pub const fn at(self) -> SocketAddr {
         match self {
             Self::Mesh { at, .. } | Self::Advertised(at) => at,
@@ -149,11 +158,6 @@ impl fmt::Debug for Credentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Credentials({})", self.node)
     }
-}
-
-/// Returns the name of a node in its certificate.
-pub fn name_of(node: NodeId) -> String {
-    format!("{node}.node.mill.internal")
 }
 
 /// Error in the credentials of a node.

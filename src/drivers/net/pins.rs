@@ -158,8 +158,8 @@ mod tests {
     use mill_model::Timestamp;
 
     use super::*;
+    use crate::certificates::{ClusterKeys, Keys, Subject, TlsPublicKey};
     use crate::net::{Credentials, ListenAddress, Listener as _, Net as _, NetError, TlsNet};
-    use crate::node_directory::{ClusterKeys, Keys, Subject, TlsPublicKey};
 
     /// A node's keys under this CA.
     fn keys(authority: &ClusterKeys, node: u64) -> Keys {

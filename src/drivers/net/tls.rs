@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use async_trait::async_trait;
 use futures::FutureExt as _;
 use mill_model::{NodeId, TlsKeyPin};
 use rustix::net::sockopt::set_ip_freebind;
-use rustls::client::{Resumption, WebPkiServerVerifier, verify_server_name};
+use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
@@ -23,8 +23,9 @@ use super::pins::{PinnedClient, PinnedServer, Pins};
 use super::udp::UdpDatagrams;
 use super::{
     Credentials, CredentialsError, Datagrams, Handshake, ListenAddress, Listener, Net, NetError, Stream,
-    anywhere, name_of,
+    anywhere,
 };
+use crate::certificates::{is_for_node, server_name};
 
 /// The network as it is. Clones are the same node.
 #[derive(Clone, Default)]
@@ -161,28 +162,10 @@ async fn greet(
     let mut stream = acceptor.accept(stream).await.map_err(NetError::io("answer", from))?;
     let node = NodeId(stream.read_u64().await.map_err(NetError::io("answer", from))?);
     let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-    match certificate.is_some_and(|shown| names(shown, node) && pins.allow(shown, node)) {
+    match certificate.is_some_and(|shown| is_for_node(shown, node) && pins.allow(shown, node)) {
         true => Ok((node, Box::new(stream))),
         false => Err(NetError::Impostor { node, at: from }),
     }
-}
-
-/// Returns true if a certificate is for this node.
-pub(crate) fn names(certificate: &CertificateDer<'_>, node: NodeId) -> bool {
-    server_name(node).is_ok_and(|name| is_for(certificate, &name))
-}
-
-/// Returns true if a certificate is for the machine at this address.
-pub(crate) fn names_address(certificate: &CertificateDer<'_>, address: IpAddr) -> bool {
-    is_for(certificate, &ServerName::from(address))
-}
-
-fn is_for(certificate: &CertificateDer<'_>, name: &ServerName<'_>) -> bool {
-    ParsedCertificate::try_from(certificate).is_ok_and(|parsed| verify_server_name(&parsed, name).is_ok())
-}
-
-fn server_name(node: NodeId) -> Result<ServerName<'static>, rustls::pki_types::InvalidDnsNameError> {
-    ServerName::try_from(name_of(node))
 }
 
 fn configs(credentials: &Credentials, pins: &Pins) -> Result<(ServerConfig, ClientConfig), CredentialsError> {
@@ -221,7 +204,7 @@ mod tests {
     use mill_model::Timestamp;
 
     use super::*;
-    use crate::node_directory::{ClusterKeys, Subject};
+    use crate::certificates::{ClusterKeys, Subject};
 
     const LIFE: Duration = Duration::from_secs(3600);
 

@@ -21,10 +21,10 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use sha2::{Digest as _, Sha256};
 
-use super::certificates::{CA_LIFE, CertificateError, authority, valid};
 use super::{CA_CERTIFICATE, CA_KEY, Keys, NodeDirectory, NodeDirectoryError, io_error};
+use crate::certificates::{CA_LIFE, CertificateError, authority, generate_tls_key, valid};
 use crate::files;
-use crate::mesh::MeshKeys;
+use crate::mesh_keys::MeshKeys;
 use crate::seal::{Seal, SealError, open_for_node, seal_for_nodes};
 
 /// A CA to be.
@@ -98,7 +98,7 @@ impl Keys {
     /// # Errors
     /// The keys can't be made or used.
     pub fn next_ca(&self, now: Timestamp, older: &[String]) -> Result<NextCa, CertificateError> {
-        let key = super::generate_tls_key()?;
+        let key = generate_tls_key()?;
         let mut params: CertificateParams = authority();
         (params.not_before, params.not_after) = valid(now, CA_LIFE);
         let cross = |signer: &str| {
@@ -186,7 +186,8 @@ mod tests {
     use rustls::pki_types::{ServerName, UnixTime};
 
     use super::*;
-    use crate::node_directory::{Identity, Subject};
+    use crate::certificates::Subject;
+    use crate::identity::Identity;
 
     const NOW: Timestamp = Timestamp(1_795_262_400_000);
     const LIFE: Duration = Duration::from_secs(90 * 86_400);

@@ -4,39 +4,31 @@
 //! owner alone; others are refused, since a key that others may have read protects nothing.
 
 mod authority;
-mod certificates;
 mod clone_mark;
-mod identity;
 mod signed;
-mod validity;
 
 use std::fs;
-use std::io::{self, Read as _};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use mill_model::SecretBox;
-use thiserror::Error;
 
+use crate::certificates::Keys;
 use crate::files;
-use crate::mesh::MeshKeys;
+use crate::identity::Identity;
+use crate::mesh_keys::MeshKeys;
+use crate::node_files::{CLUSTER_KEY, NodeDirectoryError, io_error, read_secret, unread};
 use crate::process::{Lock, ProcessError};
 use crate::seal::ClusterKey;
 
 pub use authority::NextCa;
-pub use certificates::{
-    CertificateError, ClusterKeys, Keys, Subject, TlsPublicKey, TlsPublicKeyError, generate_tls_key,
-};
-pub use identity::{Identity, IdentityError};
-pub(crate) use validity::authority_key_and_serial;
-pub use validity::{Validity, ValidityError};
 
 const IDENTITY: &str = "node.kdl";
 const CA_CERTIFICATE: &str = "keys/ca.pem";
 const CA_KEY: &str = "keys/ca.key";
 const NODE_CERTIFICATE: &str = "keys/node.pem";
 const NODE_KEY: &str = "keys/node.key";
-pub const CLUSTER_KEY: &str = "keys/cluster.key";
 const MEMBER: &str = "member";
 /// Marker file that exists from the moment when the node has left its cluster until all files of its identity are
 /// removed.
@@ -49,38 +41,6 @@ pub const LOG: &str = "raft";
 
 /// Directories with keys and users' data: only the daemon's user enters them, whatever the mode of the home is.
 const PRIVATE: [&str; 7] = ["allocs", "containerd", "keys", "logs", "plane", LOG, "scratch"];
-
-/// Error of using the node's directory.
-#[derive(Debug, Error)]
-pub enum NodeDirectoryError {
-    /// A file or directory can't be read or written.
-    #[error("failed to {what} {path}")]
-    Io { what: &'static str, path: PathBuf, source: io::Error },
-    /// Another daemon runs in this directory.
-    #[error("another mill daemon uses {path}")]
-    Locked { path: PathBuf },
-    /// A key that others than its owner can read.
-    #[error("{path} can be read by others (mode {mode:o}): treat the key as compromised")]
-    Exposed {
-        /// The key's file.
-        path: PathBuf,
-        mode: u32,
-    },
-    /// Key file that another user may read and change.
-    #[error("{path} belongs to user {owner}, not to the one that runs mill: treat the key as compromised")]
-    Foreign {
-        /// The key's file.
-        path: PathBuf,
-        /// Its owner's number.
-        owner: u32,
-    },
-    /// A key or a certificate that a member has isn't there: only part of its directory was copied or restored, say.
-    #[error("{path} is missing: the node can't run without it")]
-    Missing { path: PathBuf },
-    /// `node.kdl` isn't what Mill wrote.
-    #[error("failed to read {path}")]
-    Identity { path: PathBuf, source: IdentityError },
-}
 
 /// The directory, locked for as long as this lives.
 #[derive(Debug)]
@@ -282,26 +242,6 @@ impl NodeDirectory {
     }
 }
 
-/// Reads a key if no other user could have read it.
-///
-/// # Errors
-/// The file is missing, can be read by others, or belongs to another user.
-pub(crate) fn read_secret(path: &Path) -> Result<String, NodeDirectoryError> {
-    let mut file = fs::File::open(path).map_err(|error| unread(error, path))?;
-    // Of the file that was opened, not of what has its name a moment later.
-    let about = file.metadata().map_err(io_error("read", path))?;
-    let mode = about.mode() & 0o777;
-    if mode & 0o077 != 0 {
-        return Err(NodeDirectoryError::Exposed { path: path.to_owned(), mode });
-    }
-    if about.uid() != rustix::process::geteuid().as_raw() {
-        return Err(NodeDirectoryError::Foreign { path: path.to_owned(), owner: about.uid() });
-    }
-    let mut text = String::new();
-    file.read_to_string(&mut text).map_err(io_error("read", path))?;
-    Ok(text)
-}
-
 /// Creates a directory for its owner alone. An existing directory keeps its mode, because the user who created the
 /// home may want others to see it.
 fn make_dir(path: &Path) -> Result<(), NodeDirectoryError> {
@@ -315,17 +255,6 @@ fn close_directories(home: &Path) -> Result<(), NodeDirectoryError> {
     found.into_iter().try_for_each(|path| files::close_to_others(&path).map_err(io_error("close", &path)))
 }
 
-fn unread(error: io::Error, path: &Path) -> NodeDirectoryError {
-    match error.kind() {
-        io::ErrorKind::NotFound => NodeDirectoryError::Missing { path: path.to_owned() },
-        _ => io_error("read", path)(error),
-    }
-}
-
-fn io_error<'a>(what: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> NodeDirectoryError + 'a {
-    move |source| NodeDirectoryError::Io { what, path: path.to_owned(), source }
-}
-
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::PermissionsExt as _;
@@ -334,6 +263,7 @@ mod tests {
     use mill_model::{MeshPeer, Timestamp};
 
     use super::*;
+    use crate::certificates::{Subject, Validity};
 
     const NOW: Timestamp = Timestamp(1_795_262_400_000);
     const LIFE: Duration = Duration::from_secs(90 * 86_400);

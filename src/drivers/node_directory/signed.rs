@@ -6,6 +6,7 @@ use super::{
     CA_CERTIFICATE, CA_KEY, NODE_CERTIFICATE, NODE_KEY, NodeDirectory, NodeDirectoryError, io_error,
     read_secret,
 };
+use crate::certificates::generate_tls_key;
 
 /// There where a node has no `ca.key` and needs none: primaries sign its certificate.
 pub(super) const SIGNED_BY_PRIMARIES: &str = "keys/signed-by-primaries";
@@ -29,8 +30,7 @@ impl NodeDirectory {
         let path = self.path.join(NODE_KEY);
         match read_secret(&path) {
             Err(NodeDirectoryError::Missing { .. }) => {
-                let key =
-                    super::generate_tls_key().map_err(io::Error::other).map_err(io_error("make", &path))?;
+                let key = generate_tls_key().map_err(io::Error::other).map_err(io_error("make", &path))?;
                 self.write(NODE_KEY, &key.serialize_pem())?;
                 Ok(key.serialize_pem())
             }
@@ -62,7 +62,8 @@ mod tests {
     use mill_model::{NodeId, Timestamp};
 
     use super::*;
-    use crate::node_directory::{CertificateError, ClusterKeys, Identity, Keys, Subject, TlsPublicKey};
+    use crate::certificates::{CertificateError, ClusterKeys, Keys, Subject, TlsPublicKey};
+    use crate::identity::Identity;
 
     const NOW: Timestamp = Timestamp(1_795_262_400_000);
     const LIFE: Duration = Duration::from_secs(90 * 86_400);

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::destination::{Encryption, mailbox, mailboxes};
 use super::{Destination, DestinationError, MailServer, Message, Notifier, NotifyError, webhook};
-use crate::images::machine_tls;
+use crate::trust::machine_tls;
 
 /// Characters of a subject. Mail programs show fewer.
 const SUBJECT_CHARS: usize = 150;

@@ -15,7 +15,7 @@ use sha2::{Digest as _, Sha256};
 use super::envelope::{decrypt, encrypt};
 use super::root::RootMemory;
 use super::{RootKey, RootKeyStore, Seal, SealError};
-use crate::node_directory;
+use crate::node_files;
 
 /// Beginning of the line in the key's file that has the public half of the root key. For age it is a comment.
 const ROOT: &str = "# root key: ";
@@ -129,7 +129,7 @@ impl ClusterSeal {
     /// With the key of the node whose data is in `home`, once there is one.
     pub fn of_home(home: &Path) -> Self {
         Self {
-            key: home.join(node_directory::CLUSTER_KEY),
+            key: home.join(node_files::CLUSTER_KEY),
             loaded: Arc::default(),
             memory: RootMemory::default(),
         }
@@ -147,7 +147,7 @@ impl ClusterSeal {
         if let Some(keys) = kept.as_ref() {
             return Ok(Arc::clone(keys));
         }
-        let key = ClusterKey::of_text(SecretBox::new(node_directory::read_secret(&self.key)?));
+        let key = ClusterKey::of_text(SecretBox::new(node_files::read_secret(&self.key)?));
         let root = key.root()?.map(|recipient| RootKeyStore { recipient, memory: self.memory.clone() });
         Ok(Arc::clone(kept.insert(Arc::new(LoadedKeys { identities: key.identities()?, root }))))
     }
@@ -198,7 +198,7 @@ mod tests {
     use mill_model::limits;
 
     use super::*;
-    use crate::node_directory::NodeDirectoryError;
+    use crate::node_files::NodeDirectoryError;
 
     fn home() -> tempfile::TempDir {
         let dir = tempfile::tempdir().unwrap();
@@ -208,7 +208,7 @@ mod tests {
     }
 
     fn put_key(home: &Path, text: &str) {
-        let path = home.join(node_directory::CLUSTER_KEY);
+        let path = home.join(node_files::CLUSTER_KEY);
         fs::write(&path, text).unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
     }
@@ -261,7 +261,7 @@ mod tests {
     #[test]
     fn a_key_that_is_missing_exposed_or_damaged_is_said_and_mended_by_putting_it_right() {
         let home = home();
-        let key = home.path().join(node_directory::CLUSTER_KEY);
+        let key = home.path().join(node_files::CLUSTER_KEY);
         let text = fs::read_to_string(&key).unwrap();
         let seal = ClusterSeal::of_home(home.path());
         let failure = || seal.seal("k", &hidden(b"x")).unwrap_err();
@@ -283,7 +283,7 @@ mod tests {
     fn a_replaced_key_still_opens_and_the_new_one_seals() {
         let (home, stolen) = (home(), home());
         let old = ClusterKey::of_text(SecretBox::new(
-            fs::read_to_string(home.path().join(node_directory::CLUSTER_KEY)).unwrap(),
+            fs::read_to_string(home.path().join(node_files::CLUSTER_KEY)).unwrap(),
         ));
         put_key(stolen.path(), old.text());
         let (seal, thief) = (ClusterSeal::of_home(home.path()), ClusterSeal::of_home(stolen.path()));
@@ -309,7 +309,7 @@ mod tests {
     #[test]
     fn neither_key_nor_seal_show_the_key() {
         let home = home();
-        let text = fs::read_to_string(home.path().join(node_directory::CLUSTER_KEY)).unwrap();
+        let text = fs::read_to_string(home.path().join(node_files::CLUSTER_KEY)).unwrap();
         let seal = ClusterSeal::of_home(home.path());
         seal.seal("k", &hidden(b"x")).unwrap();
         let shown = format!("{seal:?} {:?}", ClusterKey::of_text(SecretBox::new(text.clone())));

@@ -26,8 +26,8 @@ use std::path::{Path, PathBuf};
 use mill_model::SecretBox;
 use thiserror::Error;
 
-use crate::mesh::MeshError;
-use crate::node_directory::NodeDirectoryError;
+use crate::mesh_keys::MeshKeyError;
+use crate::node_files::NodeDirectoryError;
 
 pub use cluster::{ClusterKey, ClusterSeal};
 pub use datagrams::{DatagramSeal, SEALING_BYTES};
@@ -87,7 +87,7 @@ pub enum SealError {
     Key(#[from] NodeDirectoryError),
     /// The node's own keys can't be read.
     #[error("the node's mesh key can't be used")]
-    MeshKey(#[from] MeshError),
+    MeshKey(#[from] MeshKeyError),
     /// The cluster key's file holds something else.
     #[error("the cluster key is damaged")]
     KeyForm,

@@ -10,7 +10,7 @@ use mill_model::{MeshPublicKey, SecretBox};
 
 use super::SealError;
 use super::envelope::{decrypt, encrypt};
-use crate::mesh::MeshKeys;
+use crate::mesh_keys::MeshKeys;
 
 const PUBLIC: Hrp = Hrp::parse_unchecked("age");
 const PRIVATE: Hrp = Hrp::parse_unchecked("age-secret-key-");

@@ -23,7 +23,7 @@ use thiserror::Error;
 
 use super::SealError;
 use super::nodes::identity;
-use crate::{files, node_directory};
+use crate::{files, node_files};
 
 const SHARE: Hrp = Hrp::parse_unchecked("mill-share");
 const FILE: &str = "root.key";
@@ -179,7 +179,7 @@ impl RootKeyStore {
         let mut state = self.state();
         let is_right = |key: &Identity| key.to_public() == self.recipient;
         let stored = || {
-            let text = node_directory::read_secret(&self.memory.directory.as_ref()?.join(FILE)).ok()?;
+            let text = node_files::read_secret(&self.memory.directory.as_ref()?.join(FILE)).ok()?;
             SecretBox::new(text).expose().parse().ok().filter(is_right)
         };
         state.key = state.key.take().filter(is_right).or_else(stored);
@@ -229,7 +229,7 @@ mod tests {
         fs::create_dir(home.path().join("keys")).unwrap();
         // The root key outlives each replacement of the cluster key.
         let key = ClusterKey::generate().with_root(Some(&root)).successor().newest();
-        files::replace(&home.path().join(node_directory::CLUSTER_KEY), &[key.text().as_bytes()]).unwrap();
+        files::replace(&home.path().join(node_files::CLUSTER_KEY), &[key.text().as_bytes()]).unwrap();
         let store = ClusterSeal::of_home(home.path()).root().unwrap();
         store.unseal(&root.text()).unwrap();
         (home, store.split("3/5".parse().unwrap()).unwrap())

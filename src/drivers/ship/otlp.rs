@@ -29,8 +29,8 @@ use reqwest::{Client, Response, Url};
 
 use super::{Batch, ServiceOutput, ShipError};
 use crate::files::off_thread;
-use crate::images::machine_tls;
 use crate::retry_after::retry_after;
+use crate::trust::machine_tls;
 
 /// A response holds a count and a message, which may have a sentence for each record of the batch.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;

@@ -16,8 +16,8 @@ use tokio::net::{TcpStream, UdpSocket, lookup_host};
 use tokio_rustls::TlsConnector;
 
 use super::{ServiceOutput, ShipError, Transport, within};
-use crate::images::machine_tls;
 use crate::logs::Stream;
+use crate::trust::machine_tls;
 
 /// The facility `daemon` with the severities `info` and `err`, as Docker has them.
 const STDOUT_PRIORITY: u8 = 3 * 8 + 6;

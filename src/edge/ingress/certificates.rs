@@ -43,7 +43,7 @@ pub(super) fn open(
 
 /// Makes a certificate that no browser trusts, for as long as there is no other.
 pub(super) fn self_signed(host: &str) -> Result<Arc<CertifiedKey>, CertificateError> {
-    let key = mill_drivers::node_directory::generate_tls_key()?;
+    let key = mill_drivers::certificates::generate_tls_key()?;
     let certificate = CertificateParams::new(vec![host.to_owned()])?.self_signed(&key)?;
     let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(key.serialize_der()));
     let chain = vec![certificate.der().clone()];

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use mill_drivers::node_directory::Validity;
+use mill_drivers::certificates::Validity;
 use mill_drivers::seal::{Seal, SealError};
 use mill_model::Timestamp;
 use mill_model::ingress::{IngressTable, SealedCertificate, SealedSecret};

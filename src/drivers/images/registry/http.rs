@@ -17,8 +17,8 @@ use rustls::CertificateError;
 use super::credentials::RegistryAuth;
 use super::fallback::MirrorHealth;
 use super::is_loopback;
-use super::trust::machine_tls;
 use crate::images::error::{PullError, RedirectProblem};
+use crate::trust::machine_tls;
 
 /// Hops to where a blob really is. Registries use one.
 const REDIRECTS_MAX: usize = 5;

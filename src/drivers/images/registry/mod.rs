@@ -41,7 +41,6 @@ mod fallback;
 mod helper;
 mod http;
 mod mirror;
-pub(super) mod trust;
 
 /// Docker's registry answers at another name than the one its images carry.
 const DOCKER_HOST: &str = "registry-1.docker.io";

@@ -16,7 +16,8 @@ use rustix::io::Errno;
 use super::peers::{Peer, Peers};
 use super::sockets::{Sockets, receive};
 use crate::mesh::difference::{ActualDevice, KnownEndpoints, PutPeer, Step, steps};
-use crate::mesh::{Change, MeshError, MeshKey, MeshSpec};
+use crate::mesh::{Change, MeshError, MeshSpec};
+use crate::mesh_keys::{MeshKey, MeshKeyError};
 use crate::random::{KernelRandom, Random as _};
 
 /// Packets that are carried one way before the other way has its turn.
@@ -268,7 +269,7 @@ fn free_number(peers: &Peers) -> Result<u32, MeshError> {
     loop {
         let mut drawn = [0; 4];
         let random = KernelRandom.fill(&mut drawn[..3]);
-        random.map_err(|source| MeshError::Random { source: Arc::new(source) })?;
+        random.map_err(|source| MeshKeyError::Random { source: Arc::new(source) })?;
         let number = u32::from_le_bytes(drawn);
         if !peers.has(number) {
             return Ok(number);

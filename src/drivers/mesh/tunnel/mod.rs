@@ -16,9 +16,9 @@ use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, eventfd, poll};
 use rustix::io::Errno;
 use tracing::subscriber::NoSubscriber;
 
-use super::keys::MeshKeys;
 use super::link::{Links, Owner};
 use super::{Change, Mesh, MeshBackend, MeshError, MeshSpec, PathMtus, Peers, aside, path, refused, routes};
+use crate::mesh_keys::MeshKeys;
 use carrier::Carrier;
 use sockets::Sockets;
 

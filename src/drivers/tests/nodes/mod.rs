@@ -21,9 +21,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use mill_drivers::mesh::{
-    Interface, KernelMesh, Mesh, MeshBackend, MeshKeys, MeshSpec, Peer, Peers, TunnelMesh,
-};
+use mill_drivers::mesh::{Interface, KernelMesh, Mesh, MeshBackend, MeshSpec, Peer, Peers, TunnelMesh};
+use mill_drivers::mesh_keys::MeshKeys;
 use mill_drivers::random::KernelRandom;
 use mill_model::MeshPublicKey;
 

@@ -57,7 +57,7 @@ impl Node {
     fn with(timings: Timings) -> Self {
         let home = tempfile::tempdir().unwrap();
         std::fs::create_dir(home.path().join("keys")).unwrap();
-        let key = home.path().join(mill_drivers::node_directory::CLUSTER_KEY);
+        let key = home.path().join(mill_drivers::node_files::CLUSTER_KEY);
         std::fs::write(&key, ClusterKey::generate().text()).unwrap();
         std::fs::set_permissions(&key, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
         let ports: BTreeMap<_, _> = [(Scheme::Http, reserve_port()), (Scheme::Https, reserve_port())].into();

@@ -1,5 +1,8 @@
 //! The cluster's own CA and the node's certificate under it.
 
+mod node_names;
+mod validity;
+
 use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
@@ -18,23 +21,26 @@ use sha2::{Digest as _, Sha256};
 use thiserror::Error;
 use time::OffsetDateTime;
 
-use crate::net::{self, name_of};
 use crate::seal::ClusterKey;
+
+pub use node_names::{is_for_node, name_of, server_name};
+pub(crate) use validity::authority_key_and_serial;
+pub use validity::{Validity, ValidityError};
 
 /// Validity of the CA certificate: twenty years. An operator who wants another CA earlier has to create it
 /// explicitly.
-pub(super) const CA_LIFE: Duration = Duration::from_secs(20 * 365 * 86_400);
+pub(crate) const CA_LIFE: Duration = Duration::from_secs(20 * 365 * 86_400);
 
 /// Latest time in a certificate: the first moment of the year 9999. Later times can't be expressed and are cut to it.
 const LAST: Timestamp = Timestamp(253_370_764_800_000);
 
 /// Tolerance for a client's clock that is behind: one day, which covers a wrong time zone.
-pub(super) const SLACK_MS: u64 = 86_400_000;
+const SLACK_MS: u64 = 86_400_000;
 
 /// Node for which a certificate is issued.
 #[derive(Debug, Clone, Copy)]
 pub struct Subject<'a> {
-    /// The node: others know it by that ([`crate::net`]).
+    /// The node: others know it by [`name_of`] this id.
     pub node: NodeId,
     /// Host name that API clients expect in the certificate.
     pub name: &'a str,
@@ -245,7 +251,9 @@ impl Keys {
     pub fn are_of(&self, node: NodeId, address: IpAddr) -> bool {
         let certificate = CertificateDer::from_pem_slice(self.certificate.as_bytes());
         certificate.is_ok_and(|it| {
-            net::names(&it, node) && net::names_address(&it, address) && names_issuer_key(&it)
+            is_for_node(&it, node)
+                && node_names::is_for_address(&it, address)
+                && names_issuer_key(&it)
         })
     }
 }
@@ -258,7 +266,7 @@ fn names_issuer_key(certificate: &CertificateDer<'_>) -> bool {
 }
 
 /// Parameters of a CA's certificate.
-pub(super) fn authority() -> CertificateParams {
+pub(crate) fn authority() -> CertificateParams {
     let mut ca = CertificateParams::default();
     name_issuer_key(&mut ca);
     ca.distinguished_name = named("mill cluster CA");
@@ -295,7 +303,7 @@ fn signed(
 }
 
 /// From a little before `now`, for clocks that are behind, to `life` after it.
-pub(super) fn valid(now: Timestamp, life: Duration) -> (OffsetDateTime, OffsetDateTime) {
+pub(crate) fn valid(now: Timestamp, life: Duration) -> (OffsetDateTime, OffsetDateTime) {
     let at = |time: Timestamp| OffsetDateTime::from(SystemTime::from(time.min(LAST)));
     (at(Timestamp(now.0.saturating_sub(SLACK_MS))), at(now.after(life)))
 }

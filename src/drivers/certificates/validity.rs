@@ -61,7 +61,7 @@ impl Validity {
 
     /// Returns the second in which a node has made the certificate. Its validity begins earlier, for clocks that are behind.
     pub const fn made_at(&self) -> Timestamp {
-        Timestamp(self.from.0.saturating_add(super::certificates::SLACK_MS))
+        Timestamp(self.from.0.saturating_add(super::SLACK_MS))
     }
 
     /// Returns the time at which the certificate has to be renewed: after two thirds of its life.
@@ -150,7 +150,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::node_directory::{Keys, Subject};
+    use crate::certificates::{Keys, Subject};
 
     const NOW: Timestamp = Timestamp(1_795_262_400_000);
     const SUBJECT: Subject<'_> = Subject { node: mill_model::NodeId(1), name: "api.test", addresses: &[] };

@@ -1,7 +1,7 @@
 //! `node.kdl`: who this node is.
 
 use std::fmt;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::str::FromStr;
 
 use kdl::{KdlDocument, KdlError, KdlNode, KdlValue};
@@ -9,7 +9,6 @@ use mill_model::{MeshPeer, NodeId, NodeName};
 use thiserror::Error;
 
 use crate::host::InterfaceAddress;
-use crate::net::ListenAddress;
 
 /// Version of the file's form.
 const VERSION: i128 = 1;
@@ -37,16 +36,6 @@ impl Identity {
     /// Returns the address at which other nodes reach this one. All services that aren't public use it.
     pub fn address(&self) -> IpAddr {
         self.mesh.map_or(self.advertise, |mesh| mesh.address)
-    }
-
-    /// Returns the listen address for a port that only other nodes may reach.
-    pub fn place(&self, port: u16) -> ListenAddress {
-        match self.mesh {
-            Some(mesh) => {
-                ListenAddress::Mesh { at: SocketAddr::new(mesh.address, port), prefix: mesh.prefix }
-            }
-            None => ListenAddress::Advertised(SocketAddr::new(self.advertise, port)),
-        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! Decides which certificates of registries are accepted: those that the machine trusts.
+//! Decides which certificates of registries and other servers are accepted: those that the machine trusts.
 //!
 //! # Why
 //! - **The machine's certificates are read for each new connection**, so that one counts as soon as an administrator
@@ -18,7 +18,7 @@ use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use rustls_native_certs::load_native_certs;
 
-use crate::node_directory::Validity;
+use crate::certificates::Validity;
 
 /// TLS settings of an HTTP client that trusts what the machine trusts.
 pub(crate) fn machine_tls() -> rustls::ClientConfig {
@@ -34,7 +34,7 @@ pub(crate) fn machine_tls() -> rustls::ClientConfig {
     tls
 }
 
-/// Verifies registries by the machine's certificates.
+/// Verifies servers by the machine's certificates.
 #[derive(Debug)]
 struct MachineTrust(Arc<CryptoProvider>);
 

@@ -11,11 +11,31 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use boringtun::x25519::{PublicKey, StaticSecret};
 use mill_model::{MeshPublicKey, SecretBox};
+use thiserror::Error;
 
-use super::MeshError;
 use crate::files;
-use crate::node_directory::{NodeDirectoryError, read_secret};
-use crate::random::Random;
+use crate::node_files::{NodeDirectoryError, read_secret};
+use crate::random::{Random, RandomError};
+
+/// Error of using a node's mesh keys.
+#[derive(Debug, Clone, Error)]
+pub enum MeshKeyError {
+    /// The file of keys can't be read or written.
+    #[error("the node's mesh keys can't be used")]
+    Keys { source: Arc<NodeDirectoryError> },
+    #[error("{path} holds no mesh keys")]
+    Mangled { path: PathBuf },
+    /// The private half isn't there.
+    #[error("{path} has no private key for {key}")]
+    NoKey {
+        path: PathBuf,
+        /// Its public half.
+        key: MeshPublicKey,
+    },
+    /// No new key can be drawn.
+    #[error("failed to generate a mesh key")]
+    Random { source: Arc<RandomError> },
+}
 
 /// A private key.
 #[derive(Clone, PartialEq, Eq)]
@@ -26,7 +46,7 @@ impl MeshKey {
     ///
     /// # Errors
     /// There is no randomness.
-    pub fn make(random: &dyn Random) -> Result<Self, MeshError> {
+    pub fn make(random: &dyn Random) -> Result<Self, MeshKeyError> {
         let mut key = SecretBox::new([0; 32]);
         key.with(|bytes| {
             random.fill(bytes)?;
@@ -36,7 +56,7 @@ impl MeshKey {
             *last = *last & 0b0111_1111 | 0b0100_0000;
             Ok(())
         })
-        .map_err(|source| MeshError::Random { source: Arc::new(source) })?;
+        .map_err(|source| MeshKeyError::Random { source: Arc::new(source) })?;
         Ok(Self(key))
     }
 
@@ -51,7 +71,7 @@ impl MeshKey {
     }
 
     /// As boringtun has it, which wipes it too.
-    pub(super) fn secret(&self) -> StaticSecret {
+    pub(crate) fn secret(&self) -> StaticSecret {
         StaticSecret::from(*self.0.expose())
     }
 }
@@ -81,7 +101,7 @@ impl MeshKeys {
     ///
     /// # Errors
     /// The file can't be read or written.
-    pub fn make(&self, random: &dyn Random) -> Result<MeshPublicKey, MeshError> {
+    pub fn make(&self, random: &dyn Random) -> Result<MeshPublicKey, MeshKeyError> {
         let (mut keys, key) = (self.all()?, MeshKey::make(random)?);
         let public = key.public();
         keys.push(key);
@@ -94,7 +114,7 @@ impl MeshKeys {
     ///
     /// # Errors
     /// The file can't be read.
-    pub fn public(&self) -> Result<Vec<MeshPublicKey>, MeshError> {
+    pub fn public(&self) -> Result<Vec<MeshPublicKey>, MeshKeyError> {
         Ok(self.all()?.iter().map(MeshKey::public).collect())
     }
 
@@ -102,42 +122,42 @@ impl MeshKeys {
     ///
     /// # Errors
     /// That one isn't there; the file can't be read or written.
-    pub fn keep_only(&self, public: &MeshPublicKey) -> Result<(), MeshError> {
+    pub fn keep_only(&self, public: &MeshPublicKey) -> Result<(), MeshKeyError> {
         let kept = self.find(public)?;
         self.write(&[kept])
     }
 
-    pub fn none(&self) -> MeshError {
-        MeshError::Mangled { path: self.path.clone() }
+    pub fn none(&self) -> MeshKeyError {
+        MeshKeyError::Mangled { path: self.path.clone() }
     }
 
     /// The private half of a key.
-    pub(super) fn find(&self, public: &MeshPublicKey) -> Result<MeshKey, MeshError> {
+    pub(crate) fn find(&self, public: &MeshPublicKey) -> Result<MeshKey, MeshKeyError> {
         let found = self.all()?.into_iter().find(|key| key.public() == *public);
-        found.ok_or_else(|| MeshError::NoKey { path: self.path.clone(), key: *public })
+        found.ok_or_else(|| MeshKeyError::NoKey { path: self.path.clone(), key: *public })
     }
 
-    pub(crate) fn all(&self) -> Result<Vec<MeshKey>, MeshError> {
+    pub(crate) fn all(&self) -> Result<Vec<MeshKey>, MeshKeyError> {
         let text = match read_secret(&self.path) {
             Ok(text) => SecretBox::new(text),
             Err(NodeDirectoryError::Missing { .. }) => return Ok(vec![]),
-            Err(source) => return Err(MeshError::Keys { source: Arc::new(source) }),
+            Err(source) => return Err(MeshKeyError::Keys { source: Arc::new(source) }),
         };
         let keys = text.expose().lines().map(|line| {
             let mut bytes = SecretBox::new([0; 32]);
             let read = bytes.with(|bytes| STANDARD.decode_slice(line, bytes));
             (read == Ok(32)).then_some(MeshKey(bytes))
         });
-        keys.collect::<Option<_>>().ok_or_else(|| MeshError::Mangled { path: self.path.clone() })
+        keys.collect::<Option<_>>().ok_or_else(|| MeshKeyError::Mangled { path: self.path.clone() })
     }
 
-    fn write(&self, keys: &[MeshKey]) -> Result<(), MeshError> {
+    fn write(&self, keys: &[MeshKey]) -> Result<(), MeshKeyError> {
         let lines: Vec<SecretBox<String>> =
             keys.iter().map(|key| STANDARD.encode(key.bytes()).into()).collect();
         let parts: Vec<&[u8]> = lines.iter().flat_map(|line| [line.expose().as_bytes(), b"\n"]).collect();
         files::replace(&self.path, &parts).map_err(|source| {
             let source = NodeDirectoryError::Io { what: "write", path: self.path.clone(), source };
-            MeshError::Keys { source: Arc::new(source) }
+            MeshKeyError::Keys { source: Arc::new(source) }
         })
     }
 }
@@ -160,15 +180,15 @@ mod tests {
         assert_eq!(keys.public().unwrap(), [old, new]);
         assert_eq!((keys.find(&old).unwrap().public(), keys.find(&new).unwrap().public()), (old, new));
         keys.keep_only(&new).unwrap();
-        assert!(matches!(keys.find(&old), Err(MeshError::NoKey { .. })));
-        assert!(matches!(keys.keep_only(&old), Err(MeshError::NoKey { .. })));
+        assert!(matches!(keys.find(&old), Err(MeshKeyError::NoKey { .. })));
+        assert!(matches!(keys.keep_only(&old), Err(MeshKeyError::NoKey { .. })));
         assert_eq!(keys.find(&new).unwrap().public(), new);
         let path = home.path().join(MeshKeys::FILE);
         assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         std::fs::write(&path, "no key\n").unwrap();
-        assert!(matches!(keys.public(), Err(MeshError::Mangled { .. })));
+        assert!(matches!(keys.public(), Err(MeshKeyError::Mangled { .. })));
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o644)).unwrap();
-        assert!(matches!(keys.public(), Err(MeshError::Keys { .. })));
+        assert!(matches!(keys.public(), Err(MeshKeyError::Keys { .. })));
     }
 
     #[test]
