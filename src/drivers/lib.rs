@@ -28,6 +28,7 @@ pub mod identity;
 pub mod images;
 pub mod ingress;
 pub mod launcher;
+pub mod local_volumes;
 pub mod logs;
 pub mod machine;
 pub mod mesh;

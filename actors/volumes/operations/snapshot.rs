@@ -6,14 +6,14 @@ use std::path::PathBuf;
 use mill_drivers::off_thread;
 use mill_drivers::store::{LeftOutList, SourceDevice};
 use mill_drivers::tree::mirror::{Mirror, Original};
-use mill_drivers::volumes::{DeviceSnapshot, MountedVolume, SnapshotDirectory, is_snapshot_intact};
+use mill_drivers::volumes::{DeviceSnapshot, MountedVolume, SnapshotDirectory};
 use mill_model::{Bytes, Timestamp};
 
 /// The local copy of one volume, while it is made.
 pub(super) enum LocalCopy {
     Files(Box<FileCopy>),
     /// Holds the time of its last pass.
-    Snapshot(DeviceSnapshot, Timestamp),
+    Snapshot(Box<dyn DeviceSnapshot>, Timestamp),
 }
 
 pub(super) struct FileCopy {
@@ -25,7 +25,7 @@ pub(super) struct FileCopy {
 /// A complete local copy. It is removed when this value is dropped.
 pub(super) enum FinishedCopy {
     Files(SnapshotDirectory),
-    Snapshot { snapshot: DeviceSnapshot, directory: PathBuf, taken_at: Timestamp },
+    Snapshot { snapshot: Box<dyn DeviceSnapshot>, directory: PathBuf, taken_at: Timestamp },
 }
 
 impl LocalCopy {
@@ -122,6 +122,6 @@ impl FinishedCopy {
     /// Returns the capacity of a snapshot that has run out of space.
     pub(super) fn exceeded_capacity(&self) -> Option<Bytes> {
         let Self::Snapshot { snapshot, .. } = self else { return None };
-        matches!(is_snapshot_intact(snapshot.origin_name()), Ok(false)).then(|| snapshot.capacity())
+        matches!(snapshot.is_intact(), Ok(false)).then(|| snapshot.capacity())
     }
 }

@@ -17,10 +17,11 @@ use crate::containers::managed_containerd::{ManagedContainerd, OwnConfig, OwnErr
 use crate::containers::{Containers as _, Runtime, RuntimeConfig};
 use crate::data_directory;
 use crate::datapath::KernelDatapath;
+use crate::local_volumes::LocalVolumes;
 use crate::mesh;
 use crate::mounts::{resolved, resolved_place};
 use crate::process;
-use crate::volumes::{LocalVolumes, MirroredCopies as _};
+use crate::volumes::MirroredCopies as _;
 
 /// In the root of a containerd that has ever run: its records.
 const RECORDS: &str = "io.containerd.metadata.v1.bolt/meta.db";

@@ -1,13 +1,10 @@
-//! Block volumes of clouds, by their HTTP APIs. Each provider is one file that knows its paths and shapes.
+//! Block volumes of clouds, by their HTTP APIs.
 //!
 //! A call makes one attempt. The caller reads the volume again before the next one, so nothing depends on the wording of an
 //! error, and a request whose answer was lost does no harm.
 
-mod digitalocean;
 #[cfg(any(test, feature = "fakes"))]
 mod fake;
-mod hetzner;
-mod http;
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -17,7 +14,6 @@ use mill_model::cloud::{ProviderName, Server, ServerListing};
 use mill_model::{Bytes, SecretBox};
 use thiserror::Error;
 
-pub use self::http::HttpCloud;
 #[cfg(any(test, feature = "fakes"))]
 pub use fake::FakeCloud;
 pub use mill_model::cloud::{Change, VolumeListing};

@@ -7,12 +7,12 @@ use mill_model::Timings;
 
 use crate::cdi::HostDevices;
 use crate::clock::SystemClock;
-use crate::cloud::HttpCloud;
 use crate::containers::{ContainerError, Runtime, RuntimeConfig};
 use crate::data_directory;
 use crate::datapath::KernelDatapath;
 use crate::gauges::KernelGauges;
 use crate::images::{RegistrySettings, Store};
+use crate::local_volumes::{HttpCloud, LocalVolumes, LoopScratch};
 use crate::node_drivers::Drivers;
 use crate::notify::NetworkNotifier;
 use crate::probes::NetProbes;
@@ -21,7 +21,6 @@ use crate::seal::ClusterSeal;
 use crate::ship::NetworkShipper;
 use crate::sockets::ProcSockets;
 use crate::store::{self, StoreWorkers};
-use crate::volumes::{LocalVolumes, LoopScratch};
 
 /// The real drivers, and the two among them that the daemon also uses directly when it starts or halts.
 pub struct HostDrivers {

@@ -6,7 +6,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
 use mill_drivers::containers::{Containers as _, ExecRequest, Launch, Mount, MountOwner, Runtime, Size};
-use mill_drivers::volumes::{EphemeralVolumes as _, LoopScratch};
+use mill_drivers::local_volumes::LoopScratch;
+use mill_drivers::volumes::EphemeralVolumes as _;
 use mill_model::{Bytes, ContainerOptions, ImageRef, limits};
 
 use crate::host::{Build, Host, output_of, shell, until};

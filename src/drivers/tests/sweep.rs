@@ -15,8 +15,9 @@ use mill_drivers::clean_up::{
 use mill_drivers::containerd::claimed_at;
 use mill_drivers::containers::Containers as _;
 use mill_drivers::containers::managed_containerd::{ManagedContainerd, OwnConfig};
+use mill_drivers::local_volumes::LoopScratch;
 use mill_drivers::node_directory::NodeDirectory;
-use mill_drivers::volumes::{EphemeralVolumes as _, LoopScratch};
+use mill_drivers::volumes::EphemeralVolumes as _;
 use mill_model::names::VolumeName;
 use mill_model::{AllocId, Bytes, Timings};
 

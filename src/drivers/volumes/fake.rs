@@ -17,7 +17,8 @@ use tempfile::TempDir;
 use super::starts::{StartCounter, WriterStart};
 use super::{
     DeviceSnapshot, DeviceSnapshots, Disk, EphemeralVolumes, LAYER, MountedVolume, NewCopy, ReplacedCopy,
-    SnapshotDirectory, StandbyCopies, StandbyCopy, VolumeError, VolumeStatus, Volumes, inspect, system,
+    SnapshotDirectory, StandbyCopies, StandbyCopy, StandbySpace, VolumeError, VolumeStatus, Volumes, inspect,
+    system,
 };
 use crate::bind_source::BindSource;
 use crate::cloud::FakeCloud;
@@ -237,7 +238,7 @@ fn temporary() -> Result<TempDir, VolumeError> {
 /// A node in a test has no device-mapper.
 #[async_trait]
 impl DeviceSnapshots for FakeVolumes {
-    async fn prepare_snapshot(&self, _: &VolumeId) -> Result<Option<DeviceSnapshot>, VolumeError> {
+    async fn prepare_snapshot(&self, _: &VolumeId) -> Result<Option<Box<dyn DeviceSnapshot>>, VolumeError> {
         Ok(None)
     }
 }
@@ -253,7 +254,7 @@ impl Volumes for FakeVolumes {
         let path = self.directory(id, stamp, size)?;
         self.copies().entry((id.clone(), stamp)).and_modify(|copy| copy.was_mounted = true);
         self.replaced_copies().retain(|_, directory| directory.path() != path);
-        Ok(MountedVolume { path, _start: Arc::default(), _directory: None })
+        Ok(MountedVolume::new(path, Arc::default()))
     }
 
     async fn mount_disk(
@@ -319,7 +320,7 @@ impl Volumes for FakeVolumes {
     ) -> Result<MountedVolume, VolumeError> {
         let path = PathBuf::from(&source.mount.source);
         self.install_directory(id, stamp, source).await?;
-        Ok(MountedVolume { path, _start: Arc::default(), _directory: None })
+        Ok(MountedVolume::new(path, Arc::default()))
     }
 
     fn begin_writer_start(&self, id: &VolumeId) -> WriterStart {
@@ -349,7 +350,7 @@ impl Volumes for FakeVolumes {
     }
 
     async fn snapshot_directory(&self, _: &VolumeId, _: &Path) -> Result<SnapshotDirectory, VolumeError> {
-        Ok(SnapshotDirectory(temporary()?.keep()))
+        Ok(SnapshotDirectory::new(temporary()?.keep()))
     }
 
     async fn status(&self, id: &VolumeId) -> Option<VolumeStatus> {
@@ -376,7 +377,8 @@ impl Volumes for FakeVolumes {
     }
 
     async fn path_of_any_data(&self, id: &VolumeId) -> Option<PathBuf> {
-        self.directories(id).into_iter().find(|path| inspect::any_data(path).is_ok_and(|it| it.is_some()))
+        let has_files = |path: &PathBuf| path.read_dir().is_ok_and(|mut entries| entries.next().is_some());
+self.directories(id).into_iter().find(has_files)
     }
 
     async fn inspect(
@@ -409,7 +411,7 @@ impl StandbyCopies for FakeVolumes {
         let mut copies = self.copies();
         let known = copies.get_mut(&(id.clone(), Some(copy.stamp))).ok_or(VolumeError::NoData)?;
         let directory = known.journals.get_or_insert(temporary()?).path();
-        let mut standby = StandbyCopy::new(directory.to_owned(), data, false, lock);
+        let mut standby = StandbyCopy::new(directory.to_owned(), data, StandbySpace::NodeDisk, lock);
         standby.settle(committed).map_err(system("update", directory))?;
         Ok(standby)
     }

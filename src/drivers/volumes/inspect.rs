@@ -3,14 +3,13 @@
 use std::fs::{self, File, Metadata};
 use std::io::{self, ErrorKind, Read as _};
 use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::UNIX_EPOCH;
 
 use mill_model::Timestamp;
 use mill_model::volume::{Fingerprint, Inspection};
 
-use super::image::Image;
-use super::{VolumeError, copies, directory, stamp, system};
+use super::{VolumeError, system};
 
 /// A new file system or a new clone of a repository has these, so they aren't a sign of data.
 const PLACEHOLDERS: [&str; 4] = ["lost+found", ".gitkeep", ".gitignore", ".keep"];
@@ -18,37 +17,8 @@ const PLACEHOLDERS: [&str; 4] = ["lost+found", ".gitkeep", ".gitignore", ".keep"
 /// Bytes at the start of a file that show whether it is text. The header of a database has a NUL within them.
 const HEAD_BYTES: u64 = 4096;
 
-/// Inspects the data with this stamp, which is at `source` for a bind mount.
-pub(super) fn volume(
-    point: &Path,
-    stamp: Option<Timestamp>,
-    source: Option<&Path>,
-) -> Result<Inspection, VolumeError> {
-    // The copy of a transfer gets its fingerprint when it is in place.
-    if copies::is_incoming(point, stamp)? || directory::is_being_replaced(point)? {
-        return Ok(Inspection::Empty(Fingerprint::default()));
-    }
-    let image = Image::at(point);
-    match source {
-        Some(source) => path(source),
-        None if !stamp::matches(point, stamp)? => Ok(Inspection::Absent),
-        // Every volume from before stamps is an image.
-        None if stamp.is_none() || image.exists()? => path(&image.file),
-        None => path(point),
-    }
-}
-
-/// Returns the image or the directory that has files at a volume's place.
-pub(super) fn any_data(point: &Path) -> Result<Option<PathBuf>, VolumeError> {
-    let image = Image::at(point);
-    if image.exists()? {
-        return Ok(Some(image.file));
-    }
-    Ok(stamp::has_files(point)?.then(|| point.to_owned()))
-}
-
 /// Inspects a directory, or the file of an image.
-pub(super) fn path(path: &Path) -> Result<Inspection, VolumeError> {
+pub fn path(path: &Path) -> Result<Inspection, VolumeError> {
     match inspect(path) {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
             Ok(Inspection::Absent)
@@ -58,7 +28,7 @@ pub(super) fn path(path: &Path) -> Result<Inspection, VolumeError> {
 }
 
 /// Returns `None` for anything but a text file. A program can set the modification time back, but not the inode's change time.
-pub(super) fn text_file_changed_at(path: &Path) -> Option<Timestamp> {
+pub fn text_file_changed_at(path: &Path) -> Option<Timestamp> {
     // Opening a FIFO would block.
     let metadata = fs::metadata(path).ok().filter(Metadata::is_file)?;
     let mut head = vec![];

@@ -20,42 +20,26 @@ use thiserror::Error;
 
 use crate::bind_source::BindSource;
 
-pub use block::has_large_sectors;
-pub use copies::SnapshotDirectory;
-pub use device_snapshot::{DeviceSnapshot, DeviceSnapshots};
 #[cfg(any(test, feature = "fakes"))]
 pub use fake::{FakeScratch, FakeVolumes};
-pub use loopback::LoopScratch;
-pub use mapped_image::is_snapshot_intact;
 pub use mill_model::volume::{Disk, NewCopy};
-pub use mirror::{MirrorObstacle, MirroredCopies, check_mirror_support};
-pub use persistent::LocalVolumes;
+pub use mirror::MirroredCopies;
 pub use replaced::{ReplacedCopies, ReplacedCopy};
-pub use standby::{StandbyCopies, StandbyCopy};
-pub use starts::WriterStart;
+pub use snapshot::{DeviceSnapshot, DeviceSnapshots, SnapshotDirectory};
+pub use standby::{StandbyCopies, StandbyCopy, StandbySpace};
+pub use starts::{StartCounter, WriterStart};
 
-mod block;
-mod copies;
-mod device_snapshot;
-mod directory;
-mod disk;
 #[cfg(any(test, feature = "fakes"))]
 mod fake;
-mod image;
-mod inspect;
-mod loopback;
-mod mapped_image;
+pub mod inspect;
 mod mirror;
-mod nfs;
-mod persistent;
-mod programs;
 mod replaced;
-mod stamp;
+mod snapshot;
 mod standby;
 mod starts;
 
 /// Name of the file system for a container's own layer. No volume can have it.
-const LAYER: &str = "_layer";
+pub const LAYER: &str = "_layer";
 
 /// A node's ephemeral volumes.
 #[async_trait]
@@ -220,6 +204,18 @@ pub struct MountedVolume {
     _directory: Option<std::fs::File>,
 }
 
+impl MountedVolume {
+    /// The driver doesn't unmount the volume while `start` has another owner.
+    pub const fn new(path: PathBuf, start: Arc<()>) -> Self {
+        Self { path, _start: start, _directory: None }
+    }
+
+    /// Keeps `directory` open, because `path` leads to it through its descriptor.
+    pub fn of_directory(path: PathBuf, directory: std::fs::File) -> Self {
+        Self { path, _start: Arc::default(), _directory: Some(directory) }
+    }
+}
+
 /// A persistent volume as its node finds it.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct VolumeStatus {
@@ -323,9 +319,7 @@ pub enum VolumeError {
     },
 }
 
-fn system(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> VolumeError {
+/// Returns a function for `map_err` that makes a [`VolumeError::System`].
+pub fn system(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> VolumeError {
     move |source| VolumeError::System { doing, path: path.to_owned(), source: Arc::new(source) }
 }
-
-#[cfg(test)]
-mod tests;

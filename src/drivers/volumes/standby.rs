@@ -1,4 +1,4 @@
-//! Keeps the standby copy of another node's volume. It is an incoming copy ([`super::copies`]), so a mount can make it the volume.
+//! Keeps the standby copy of another node's volume. It is an incoming copy, so a mount can make it the volume.
 //!
 //! Syncs have serial numbers. Beside `data`, the copy's directory has:
 //!
@@ -21,12 +21,10 @@ use mill_model::volume::{SyncMark, SyncNumber};
 use mill_model::{Timestamp, VolumeId};
 use tokio::sync::OwnedMutexGuard;
 
-use super::image::Image;
 use super::{MountedVolume, NewCopy, VolumeError};
 use crate::files;
 use crate::tree::mirror::{ChangeLog, Mirror};
 
-pub(super) const SYNCED: &str = "synced";
 const JOURNAL: &str = "journal-";
 const APPLYING: &str = "applying-";
 
@@ -80,12 +78,21 @@ pub trait StandbyCopies {
     async fn diverged(&self) -> Vec<(VolumeId, PathBuf)>;
 }
 
+/// The space in which a standby copy lies.
+#[derive(Debug, Clone, Copy)]
+pub enum StandbySpace {
+    /// The node's disk, whose reserve the copy must leave free.
+    NodeDisk,
+    /// A file system of its own. `enlarge` gets the directory of the files when that is full.
+    Own { enlarge: fn(&Path) },
+}
+
 /// An open standby copy. Its methods block. After an error it must be opened again.
 #[derive(Debug)]
 pub struct StandbyCopy {
     directory: PathBuf,
     data: PathBuf,
-    has_size: bool,
+    space: StandbySpace,
     synced: Option<u64>,
     /// The writer of the first sync.
     mirror: Option<Mirror>,
@@ -97,13 +104,17 @@ pub struct StandbyCopy {
 }
 
 impl StandbyCopy {
-    pub(super) const fn new(
+    /// The file in the copy's directory that has the serial of its sync.
+    pub const SYNCED_FILE: &str = "synced";
+
+    /// The copy has its journals in `directory`, and the volume's files in `data`. Call [`Self::settle`] first.
+    pub const fn new(
         directory: PathBuf,
         data: PathBuf,
-        has_size: bool,
+        space: StandbySpace,
         lock: OwnedMutexGuard<()>,
     ) -> Self {
-        Self { directory, data, has_size, synced: None, mirror: None, log: None, passes: 0, _lock: lock }
+        Self { directory, data, space, synced: None, mirror: None, log: None, passes: 0, _lock: lock }
     }
 
     /// The directory of the volume's files.
@@ -121,7 +132,9 @@ impl StandbyCopy {
         if self.synced.is_none() {
             let mirror = match &mut self.mirror {
                 Some(mirror) => mirror,
-                None if self.has_size => self.mirror.insert(Mirror::without_limit(&self.data)?),
+                None if matches!(self.space, StandbySpace::Own { .. }) => {
+                    self.mirror.insert(Mirror::without_limit(&self.data)?)
+                }
                 None => self.mirror.insert(Mirror::new(&self.data, None)?),
             };
             return mirror.apply(changes).map(drop).inspect_err(|error| self.make_room(error));
@@ -160,10 +173,10 @@ impl StandbyCopy {
         for serial in self.serials(APPLYING)? {
             let journal = self.path(APPLYING, serial);
             apply_journal(&journal, &self.data).inspect_err(|error| self.make_room(error))?;
-            files::replace(&self.directory.join(SYNCED), &[format!("{serial}\n").as_bytes()])?;
+            files::replace(&self.directory.join(Self::SYNCED_FILE), &[format!("{serial}\n").as_bytes()])?;
             fs::remove_dir(journal)?;
         }
-        self.synced = match fs::read_to_string(self.directory.join(SYNCED)) {
+        self.synced = match fs::read_to_string(self.directory.join(Self::SYNCED_FILE)) {
             Err(error) if error.kind() == ErrorKind::NotFound => None,
             text => Some(text?.trim().parse().map_err(io::Error::other)?),
         };
@@ -173,8 +186,10 @@ impl StandbyCopy {
     /// Lets a full copy with a size grow at its next mount. It may need more space than its original: a pass creates some files before
     /// it removes others, and an enlarged file system has more inodes than a new one.
     fn make_room(&self, error: &io::Error) {
-        if self.has_size && error.kind() == ErrorKind::StorageFull {
-            Image::at(&self.data).grow_by_a_quarter();
+        if let StandbySpace::Own { enlarge } = self.space
+            && error.kind() == ErrorKind::StorageFull
+        {
+            enlarge(&self.data);
         }
     }
 

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+/// The starts on one volume.
 #[derive(Debug, Default)]
-pub(super) struct StartCounter {
+pub struct StartCounter {
     count: AtomicU64,
     /// Cloned for each start that isn't over.
     pending: Arc<()>,
@@ -17,14 +18,14 @@ pub struct WriterStart {
 }
 
 impl StartCounter {
-    pub(super) fn begin(&self) -> WriterStart {
+    pub fn begin(&self) -> WriterStart {
         let start = WriterStart { _pending: Arc::clone(&self.pending) };
         self.count.fetch_add(1, Ordering::SeqCst);
         start
     }
 
     /// `None` during a start.
-    pub(super) fn settled(&self) -> Option<u64> {
+    pub fn settled(&self) -> Option<u64> {
         let count = self.count.load(Ordering::SeqCst);
         (Arc::strong_count(&self.pending) == 1).then_some(count)
     }

@@ -8,8 +8,7 @@ use mill_model::{Bytes, Timestamp, VolumeId};
 
 use super::{FakeCopy, FakeVolumes};
 use crate::files;
-use crate::volumes::standby::SYNCED;
-use crate::volumes::{NewCopy, ReplacedCopies, ReplacedCopy, StandbyCopies as _, VolumeError};
+use crate::volumes::{NewCopy, ReplacedCopies, ReplacedCopy, StandbyCopies as _, StandbyCopy, VolumeError};
 
 #[async_trait]
 impl ReplacedCopies for FakeVolumes {
@@ -74,7 +73,10 @@ impl ReplacedCopies for FakeVolumes {
     async fn keep_standby(&self, id: &VolumeId, stamp: Timestamp, at: Timestamp) -> Result<(), VolumeError> {
         if let Some(old) = self.copies().get(&(id.clone(), Some(stamp)))
             && !old.was_mounted
-            && old.journals.as_ref().is_some_and(|journals| journals.path().join(SYNCED).exists())
+            && old
+                .journals
+                .as_ref()
+                .is_some_and(|journals| journals.path().join(StandbyCopy::SYNCED_FILE).exists())
         {
             let copy = ReplacedCopy { is_standby: true, ..reclaimable(id, old, at) };
             self.replaced_copies().insert(copy, Arc::clone(&old.directory));
