@@ -29,11 +29,14 @@ pub fn error_chain(error: &dyn Error) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::containerd::RuntimeError;
+
+    #[derive(Debug, thiserror::Error)]
+    #[error("containerd failed to start a task")]
+    struct StartError(#[source] Arc<Status>);
 
     #[test]
     fn a_chain_says_each_thing_once() {
-        let error = RuntimeError::told("start a task", Status::unknown("runc: no such file"));
+        let error = StartError(Arc::new(Status::unknown("runc: no such file")));
         assert_eq!(error_chain(&error), "containerd failed to start a task: runc: no such file");
     }
 }

@@ -251,9 +251,7 @@ impl Keys {
     pub fn are_of(&self, node: NodeId, address: IpAddr) -> bool {
         let certificate = CertificateDer::from_pem_slice(self.certificate.as_bytes());
         certificate.is_ok_and(|it| {
-            is_for_node(&it, node)
-                && node_names::is_for_address(&it, address)
-                && names_issuer_key(&it)
+            is_for_node(&it, node) && node_names::is_for_address(&it, address) && names_issuer_key(&it)
         })
     }
 }

@@ -37,4 +37,3 @@ pub(super) fn any_data(point: &Path) -> Result<Option<PathBuf>, VolumeError> {
     }
     Ok(stamp::has_files(point)?.then(|| point.to_owned()))
 }
-

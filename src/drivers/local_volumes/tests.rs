@@ -4,8 +4,8 @@ mod deleted;
 mod mirror;
 mod standby;
 
-use std::fs::{self, File};
 use std::collections::BTreeSet;
+use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use super::image::Image;
 use super::programs::run;
 use super::*;
 use crate::volumes::{
-    VolumeStatus, NewCopy, ReplacedCopies as _, StandbyCopies as _, VolumeError, Volumes as _,
+    NewCopy, ReplacedCopies as _, StandbyCopies as _, VolumeError, VolumeStatus, Volumes as _,
 };
 use crate::{files, mounts};
 

@@ -2,6 +2,7 @@
 
 mod bounds;
 mod capture;
+mod fd_store;
 mod lossless;
 mod reading;
 mod retention;

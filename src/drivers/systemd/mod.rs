@@ -7,9 +7,11 @@
 //!   the environment for every message. Here it is looked up once, so that a test can act as the service manager.
 //! - Descriptors in the service manager's store stay open when this process is killed, no matter which other
 //!   processes are dead at that moment. For the pipes of containers' output that closes the last gap in which bytes
-//!   are lost ([`crate::logs`]): daemon and plane both dead while a container ends.
+//!   are lost: daemon and plane both dead while a container ends.
 //! - Without a service manager all of this does nothing, so callers needn't check for one.
 
+#[cfg(any(test, feature = "fakes"))]
+mod fake;
 mod socket;
 mod store;
 #[cfg(test)]
@@ -24,6 +26,8 @@ use tokio::process::Command;
 use tokio::time::timeout;
 use tracing::warn;
 
+#[cfg(any(test, feature = "fakes"))]
+pub use fake::FakeSystemd;
 use socket::Socket;
 pub use store::FdStore;
 

@@ -51,8 +51,8 @@ impl FdStore {
     }
 
     /// The store of a manager, empty.
-    #[cfg(test)]
-    pub(super) fn empty(manager: &ServiceManager) -> Self {
+    #[cfg(any(test, feature = "fakes"))]
+    pub fn empty(manager: &ServiceManager) -> Self {
         Self { manager: manager.clone(), ..Self::default() }
     }
 

@@ -1,49 +1,12 @@
 //! The test is the service manager.
 
 use std::fs::{File, OpenOptions};
-use std::io::{Read as _, Write as _};
-use std::mem::MaybeUninit;
-use std::os::fd::{AsFd as _, OwnedFd};
+use std::os::fd::AsFd as _;
 use std::os::linux::net::SocketAddrExt as _;
-use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::Path;
 
-use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
-
 use super::*;
-use crate::logs::{FileLogs, Logs as _, Stream, StreamName};
-
-/// A service manager that listens in a directory.
-struct Listens(UnixDatagram);
-
-impl Listens {
-    fn in_directory(directory: &Path) -> (Self, ServiceManager) {
-        let path = directory.join("notify");
-        let listens = Self(UnixDatagram::bind(&path).unwrap());
-        listens.0.set_nonblocking(true).unwrap();
-        let manager = ServiceManager::of(&|name| (name == "NOTIFY_SOCKET").then(|| path.clone().into()), 7);
-        (listens, manager)
-    }
-
-    /// The next word and the descriptors that came with it.
-    fn hears(&self) -> Option<(String, Vec<OwnedFd>)> {
-        let (mut bytes, mut space) = ([0; 256], [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(4))]);
-        let mut control = RecvAncillaryBuffer::new(&mut space);
-        let mut words = [std::io::IoSliceMut::new(&mut bytes)];
-        let heard = recvmsg(&self.0, &mut words, &mut control, RecvFlags::empty()).ok()?.bytes;
-        let descriptors = control.drain().flat_map(|message| match message {
-            RecvAncillaryMessage::ScmRights(descriptors) => descriptors.collect(),
-            _ => vec![],
-        });
-        let descriptors = descriptors.collect();
-        Some((String::from_utf8(bytes[..heard].to_vec()).unwrap(), descriptors))
-    }
-
-    fn hears_nothing(&self) {
-        assert!(self.hears().is_none());
-    }
-}
 
 fn fifo(path: &Path) -> File {
     rustix::fs::mkfifoat(rustix::fs::CWD, path, rustix::fs::Mode::RWXU).unwrap();
@@ -57,7 +20,7 @@ fn inode(file: impl std::os::fd::AsFd) -> u64 {
 #[test]
 fn each_word_is_as_the_protocol_has_it() {
     let directory = tempfile::tempdir().unwrap();
-    let (listens, manager) = Listens::in_directory(directory.path());
+    let (systemd, manager) = FakeSystemd::in_directory(directory.path()).unwrap();
     assert!(manager.is_there());
     for (news, word) in [
         (NotifyState::Ready, "READY=1"),
@@ -67,9 +30,9 @@ fn each_word_is_as_the_protocol_has_it() {
         (NotifyState::Status("leads\nREADY=1".into()), "STATUS=leads READY=1"),
     ] {
         manager.tell(&news);
-        assert_eq!(listens.hears().unwrap().0, word);
+        assert_eq!(systemd.receive().unwrap().0, word);
     }
-    listens.hears_nothing();
+    assert!(systemd.receive().is_none());
 }
 
 #[test]
@@ -118,45 +81,45 @@ fn without_a_service_manager_nothing_is_said_and_nothing_is_kept() {
 #[test]
 fn what_is_kept_is_passed_once_and_let_go_of_by_name() {
     let directory = tempfile::tempdir().unwrap();
-    let (listens, manager) = Listens::in_directory(directory.path());
+    let (systemd, manager) = FakeSystemd::in_directory(directory.path()).unwrap();
     let store = FdStore::empty(&manager);
     let (first, second) = (fifo(&directory.path().join("1")), fifo(&directory.path().join("2")));
     for _ in 0..2 {
         store.keep("web.1.stdout", first.as_fd());
     }
-    let (word, passed) = listens.hears().unwrap();
+    let (word, passed) = systemd.receive().unwrap();
     assert_eq!(word, "FDSTORE=1\nFDNAME=web.1.stdout\nFDPOLL=0");
     assert_eq!(passed.iter().map(inode).collect::<Vec<_>>(), [inode(&first)]);
-    listens.hears_nothing();
+    assert!(systemd.receive().is_none());
 
     // A start that failed is tried again under the same name, with another pipe.
     store.keep("web.1.stdout", second.as_fd());
-    assert_eq!(listens.hears().unwrap().0, "FDSTOREREMOVE=1\nFDNAME=web.1.stdout");
-    assert_eq!(listens.hears().unwrap().1.iter().map(inode).collect::<Vec<_>>(), [inode(&second)]);
+    assert_eq!(systemd.receive().unwrap().0, "FDSTOREREMOVE=1\nFDNAME=web.1.stdout");
+    assert_eq!(systemd.receive().unwrap().1.iter().map(inode).collect::<Vec<_>>(), [inode(&second)]);
 
     store.keep("web.1.stderr", first.as_fd());
-    assert!(listens.hears().unwrap().0.starts_with("FDSTORE=1"));
+    assert!(systemd.receive().unwrap().0.starts_with("FDSTORE=1"));
     store.keep("http.socket", second.as_fd());
-    listens.hears().unwrap();
+    systemd.receive().unwrap();
     store.keep_only(|name| name.ends_with("stdout"));
-    assert_eq!(listens.hears().unwrap().0, "FDSTOREREMOVE=1\nFDNAME=web.1.stderr");
+    assert_eq!(systemd.receive().unwrap().0, "FDSTOREREMOVE=1\nFDNAME=web.1.stderr");
     assert_eq!(store.names(), ["http.socket", "web.1.stdout"]);
-    listens.hears_nothing();
+    assert!(systemd.receive().is_none());
 }
 
 #[test]
 fn what_could_not_be_passed_is_tried_again() {
     let directory = tempfile::tempdir().unwrap();
-    let (listens, manager) = Listens::in_directory(directory.path());
-    drop(listens);
+    let (systemd, manager) = FakeSystemd::in_directory(directory.path()).unwrap();
+    drop(systemd);
     let store = FdStore::empty(&manager);
     let pipe = fifo(&directory.path().join("1"));
     store.keep("web.1.stdout", pipe.as_fd());
     assert!(store.names().is_empty());
     std::fs::remove_file(directory.path().join("notify")).unwrap();
-    let (listens, _) = Listens::in_directory(directory.path());
+    let (systemd, _) = FakeSystemd::in_directory(directory.path()).unwrap();
     store.keep("web.1.stdout", pipe.as_fd());
-    assert!(listens.hears().unwrap().0.starts_with("FDSTORE=1"));
+    assert!(systemd.receive().unwrap().0.starts_with("FDSTORE=1"));
 }
 
 #[test]
@@ -173,42 +136,6 @@ fn descriptors_are_passed_by_number_to_one_process() {
     assert_eq!(of(&[("LISTEN_PID", "8"), ("LISTEN_FDS", "2"), names]), []);
     assert_eq!(of(&[("LISTEN_PID", "7"), names]), []);
     assert_eq!(of(&[]), []);
-}
-
-#[tokio::test]
-async fn output_outlives_plane_daemon_and_container_while_the_store_has_its_pipe() {
-    let directory = tempfile::tempdir().unwrap();
-    let (listens, manager) = Listens::in_directory(directory.path());
-    let now = Arc::new(|| mill_model::Timestamp(1));
-    let logs = || FileLogs::new(directory.path().join("allocs"), now.clone(), Duration::from_millis(1));
-    let alloc = "web-7k2f".parse().unwrap();
-    let name = StreamName { alloc, incarnation: mill_model::Incarnation(1), stream: Stream::Stdout };
-    let held = logs().hold(&name).await.unwrap();
-    let plane = logs().kept_in(FdStore::empty(&manager));
-    let capture = plane.capture(&name, &plane.fifo(&name)).await.unwrap();
-    let (word, stored) = listens.hears().unwrap();
-    assert!(word.contains("FDNAME=web-7k2f.1.stdout\n"), "{word}");
-
-    // Both are dead, then the container says its last words.
-    drop((capture, held, plane));
-    let mut container = OpenOptions::new().write(true).open(logs().fifo(&name)).unwrap();
-    container.write_all(b"last words\n").unwrap();
-    drop(container);
-    let mut next = OpenOptions::new().read(true).write(true).open(logs().fifo(&name)).unwrap();
-    assert_eq!(next.metadata().unwrap().ino(), inode(&stored[0]));
-    let mut words = [0; 11];
-    next.read_exact(&mut words).unwrap();
-    assert_eq!(&words, b"last words\n");
-
-    // The capture's lock isn't in the store: the next plane gets it while the store has the pipe.
-    logs().capture(&name, &logs().fifo(&name)).await.map(drop).unwrap();
-    let plane = logs().kept_in(FdStore::empty(&manager));
-    plane.capture(&name, &plane.fifo(&name)).await.map(drop).unwrap();
-    listens.hears().unwrap();
-    plane.keep_only(&["web-7k2f.1.stdout".to_owned()].into());
-    listens.hears_nothing();
-    plane.keep_only(&[].into());
-    assert!(listens.hears().unwrap().0.starts_with("FDSTOREREMOVE=1"));
 }
 
 #[test]

@@ -378,7 +378,7 @@ impl Volumes for FakeVolumes {
 
     async fn path_of_any_data(&self, id: &VolumeId) -> Option<PathBuf> {
         let has_files = |path: &PathBuf| path.read_dir().is_ok_and(|mut entries| entries.next().is_some());
-self.directories(id).into_iter().find(has_files)
+        self.directories(id).into_iter().find(has_files)
     }
 
     async fn inspect(
