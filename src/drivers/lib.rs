@@ -28,6 +28,7 @@ pub mod identity;
 pub mod images;
 pub mod ingress;
 pub mod launcher;
+pub mod leftovers;
 pub mod local_volumes;
 pub mod logs;
 pub mod machine;

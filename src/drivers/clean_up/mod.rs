@@ -44,7 +44,6 @@ mod files;
 mod owners;
 mod real;
 mod shims;
-mod store;
 
 /// Finds and removes the leftovers of one home.
 pub trait CleanUp: Send {

@@ -8,15 +8,14 @@ use std::sync::Arc;
 use mill_model::{ContainerName, Timings};
 
 use super::owners::{self, Lock};
-use super::{
-    CleanUp, Leftover, LeftoverKind, Leftovers, RunningInstance, SweepError, files, shims, store, system,
-};
+use super::{CleanUp, Leftover, LeftoverKind, Leftovers, RunningInstance, SweepError, files, shims, system};
 use crate::cgroups::{CgroupError, Cgroups};
 use crate::containerd::{Containerd, claimed_at};
 use crate::containers::managed_containerd::{ManagedContainerd, OwnConfig, OwnError};
 use crate::containers::{Containers as _, Runtime, RuntimeConfig};
 use crate::data_directory;
 use crate::datapath::KernelDatapath;
+use crate::leftovers::{self, ForeignObject};
 use crate::local_volumes::LocalVolumes;
 use crate::mesh;
 use crate::mounts::{resolved, resolved_place};
@@ -223,9 +222,9 @@ impl MachineSweep {
         let Some(socket) = &left.containerd else { return Ok(()) };
         let containerd = Containerd::new(socket, Arc::clone(&self.timings));
         let done = match left.kind {
-            LeftoverKind::Image => store::remove_image(&containerd, &left.name).await,
-            LeftoverKind::Lease => containerd.release(&left.name, false).await,
-            _ => store::remove_namespace(&containerd).await,
+            LeftoverKind::Image => leftovers::remove_image(&containerd, &left.name).await,
+            LeftoverKind::Lease => leftovers::remove_lease(&containerd, &left.name).await,
+            _ => leftovers::remove_namespace(&containerd).await,
         };
         done.map_err(|source| SweepError::Containerd { socket: socket.clone(), source })
     }
@@ -257,7 +256,7 @@ impl CleanUp for MachineSweep {
         found.left.extend(mirrors.iter().map(|id| Leftover::of(LeftoverKind::Mirror, id.to_string())));
         for containerd in &containerds {
             let socket = containerd.socket();
-            let contents = store::look(containerd).await;
+            let contents = leftovers::list(containerd).await;
             let contents =
                 contents.map_err(|source| SweepError::Containerd { socket: socket.to_owned(), source })?;
             let here = |kind, name: &str| Leftover {
@@ -270,10 +269,11 @@ impl CleanUp for MachineSweep {
             if contents.namespace && contents.foreign.is_empty() {
                 after.push(here(LeftoverKind::Namespace, crate::containerd::NAMESPACE));
             }
-            let foreign = contents.foreign.into_iter();
-            found
-                .foreign
-                .extend(foreign.map(|left| Leftover { containerd: Some(socket.to_owned()), ..left }));
+            found.foreign.extend(contents.foreign.iter().map(|object| match object {
+                ForeignObject::Container(name) => here(LeftoverKind::Container, name),
+                ForeignObject::Lease(name) => here(LeftoverKind::Lease, name),
+                ForeignObject::Image(name) => here(LeftoverKind::Image, name),
+            }));
             known.extend(contents.containers);
         }
         let cgroups = self.cgroups()?;

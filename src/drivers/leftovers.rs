@@ -6,7 +6,6 @@ use containerd_client::services::v1 as api;
 use containerd_client::tonic::Code;
 use mill_model::ContainerName;
 
-use super::{Leftover, LeftoverKind};
 use crate::containerd::{Containerd, NAMESPACE, NamespacedChannel, RuntimeError};
 use crate::containers::START_LEASE_PREFIX;
 use crate::images::CHAIN_LABEL;
@@ -19,21 +18,29 @@ const COLLECT_LEASE: &str = "mill-clean";
 
 /// Objects found in one containerd.
 #[derive(Debug, Default)]
-pub(super) struct Contents {
+pub struct Contents {
     /// Containers of which anything is left.
-    pub(super) containers: BTreeSet<String>,
+    pub containers: BTreeSet<String>,
     /// Names of images.
-    pub(super) images: BTreeSet<String>,
+    pub images: BTreeSet<String>,
     /// Ids of leases that hold no container.
-    pub(super) leases: BTreeSet<String>,
+    pub leases: BTreeSet<String>,
     /// True if Mill's namespace exists.
-    pub(super) namespace: bool,
+    pub namespace: bool,
     /// Objects in the namespace that aren't Mill's.
-    pub(super) foreign: Vec<Leftover>,
+    pub foreign: Vec<ForeignObject>,
 }
 
-/// Looks; a containerd that never saw Mill holds nothing.
-pub(super) async fn look(containerd: &Containerd) -> Result<Contents, RuntimeError> {
+/// An object in Mill's namespace that another program has created, with its name.
+#[derive(Debug)]
+pub enum ForeignObject {
+    Container(String),
+    Lease(String),
+    Image(String),
+}
+
+/// Lists the objects in Mill's namespace. A containerd that Mill has never used has none.
+pub async fn list(containerd: &Containerd) -> Result<Contents, RuntimeError> {
     let mut contents = Contents { namespace: has_namespace(containerd).await?, ..Contents::default() };
     if !contents.namespace {
         return Ok(contents);
@@ -43,14 +50,14 @@ pub(super) async fn look(containerd: &Containerd) -> Result<Contents, RuntimeErr
     named.extend(containerd.records("").await?.into_iter().map(|record| record.id));
     let (ours, others): (BTreeSet<String>, BTreeSet<String>) = named.into_iter().partition(|id| is_ours(id));
     contents.containers = ours;
-    contents.foreign.extend(others.into_iter().map(|id| Leftover::of(LeftoverKind::Container, id)));
+    contents.foreign.extend(others.into_iter().map(ForeignObject::Container));
     let snapshots = containerd.all_snapshots().await?.into_iter().map(|snapshot| snapshot.name);
     contents.containers.extend(snapshots.filter(|name| is_ours(name)));
     for lease in containerd.held_leases().await? {
         match lease.strip_prefix(START_LEASE_PREFIX).filter(|name| is_ours(name)) {
             Some(name) => drop(contents.containers.insert(name.to_owned())),
             None if lease.starts_with(LEASE_PREFIX) => drop(contents.leases.insert(lease)),
-            None => contents.foreign.push(Leftover::of(LeftoverKind::Lease, lease)),
+            None => contents.foreign.push(ForeignObject::Lease(lease)),
         }
     }
     let mut images = containerd.images();
@@ -58,7 +65,7 @@ pub(super) async fn look(containerd: &Containerd) -> Result<Contents, RuntimeErr
     for image in containerd.call("list images", images).await?.images {
         match image.labels.contains_key(CHAIN_LABEL) {
             true => drop(contents.images.insert(image.name)),
-            false => contents.foreign.push(Leftover::of(LeftoverKind::Image, image.name)),
+            false => contents.foreign.push(ForeignObject::Image(image.name)),
         }
     }
     Ok(contents)
@@ -68,6 +75,11 @@ fn is_ours(id: &str) -> bool {
     id.parse::<ContainerName>().is_ok()
 }
 
+/// Removes one of [`Contents::leases`].
+pub async fn remove_lease(containerd: &Containerd, id: &str) -> Result<(), RuntimeError> {
+    containerd.release(id, false).await
+}
+
 async fn has_namespace(containerd: &Containerd) -> Result<bool, RuntimeError> {
     let request = api::ListNamespacesRequest { filter: String::new() };
     let answer = containerd.call("list namespaces", namespaces(containerd).list(request)).await?;
@@ -75,14 +87,14 @@ async fn has_namespace(containerd: &Containerd) -> Result<bool, RuntimeError> {
 }
 
 /// Removes an image, and what belonged only to it: the collector has run when this returns.
-pub(super) async fn remove_image(containerd: &Containerd, name: &str) -> Result<(), RuntimeError> {
+pub async fn remove_image(containerd: &Containerd, name: &str) -> Result<(), RuntimeError> {
     let request = api::DeleteImageRequest { name: name.to_owned(), sync: true, target: None };
     let deleted = containerd.call("delete an image", containerd.images().delete(request)).await;
     RuntimeError::unless_not_found(deleted).map(drop)
 }
 
 /// Removes a namespace in which only layers, blobs and halves of them are left.
-pub(super) async fn remove_namespace(containerd: &Containerd) -> Result<(), RuntimeError> {
+pub async fn remove_namespace(containerd: &Containerd) -> Result<(), RuntimeError> {
     if !has_namespace(containerd).await? {
         return Ok(());
     }
