@@ -231,6 +231,20 @@ fn first_port(now_ms: u64) -> u16 {
     DECLARED_PORTS.start().saturating_add(offset)
 }
 
+/// Returns the recipient that delivers an alloc's events to the agent.
+fn alloc_events(agent: Address<Msg>) -> Recipient<alloc::Event> {
+    Recipient::new(move |event| match event {
+        alloc::Event::Started { alloc, record } => agent.tell(Msg::Woke { alloc, record }),
+        alloc::Event::StatusChanged(status) => agent.tell(Msg::Reported(status)),
+        alloc::Event::Ended { alloc } => agent.tell(Msg::Over { alloc }),
+        alloc::Event::PortsLost { alloc, reply } => {
+            // A full mailbox refuses this request like any other. The alloc sees that its reply was dropped.
+            let _ = agent.try_tell(Msg::ReplacePorts { alloc, reply });
+            Ok(())
+        }
+    })
+}
+
 impl Agent {
     /// Begins what was here before this daemon.
     async fn restore(&mut self, ctx: &ActorContext<Self>) -> Result<(), Crash> {
@@ -273,7 +287,7 @@ impl Agent {
                 Effect::Begin(begin) => {
                     let alloc = begin.assignment.alloc.clone();
                     let (home, images) = (self.home.clone(), self.images.clone());
-                    let args = alloc::Args { home, begin, agent: ctx.address(), images };
+                    let args = alloc::Args { home, begin, parent: alloc_events(ctx.address()), images };
                     let address = ctx.spawn_child::<Alloc>(alloc.to_string(), args, Restart::Forever)?;
                     self.addresses.insert(alloc, address);
                 }

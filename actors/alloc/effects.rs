@@ -22,10 +22,11 @@ use super::network::{ContainerNetwork, until_known, until_owner_runs};
 use super::slow_start::overdue;
 
 use super::streams::{OutputEvent, open};
-use super::{Alloc, Msg, layer};
-use crate::kit::{ActorContext, Address, Crash, Reply};
+use super::{Alloc, Event, Msg, layer};
+use crate::images;
+use crate::kit::{ActorContext, Crash, Reply};
 use crate::metrics::ContainerOomKills;
-use crate::{agent, images};
+use crate::recipient::Recipient;
 
 impl Alloc {
     /// Carries out the effects in order. Returns the next input, if one of them was held back.
@@ -75,7 +76,7 @@ impl Alloc {
                     if status.phase.is_terminal() {
                         self.remove_image_volumes();
                     }
-                    self.agent.tell(agent::Msg::Reported(status))?;
+                    self.parent.tell(Event::StatusChanged(status))?;
                 }
             }
         }
@@ -152,7 +153,8 @@ impl Alloc {
         let (home, assignment) = (self.home.clone(), self.life.assignment().clone());
         let (ports, timings) = (self.life.status().ports.clone(), ctx.timings().clone());
         let mapping = self.mapping();
-        let (agent, checker) = (self.agent.clone(), self.checker(ctx, incarnation));
+        let parent = self.parent.clone();
+        let checker = self.checker(ctx, incarnation);
         let may = self.may(ctx, incarnation);
         self.stopping = CancellationToken::new();
         let stopping = self.stopping.clone();
@@ -172,7 +174,7 @@ impl Alloc {
                 Err(failure) => return Input::StartFailed { incarnation, failure },
             };
             until_known(&home, &assignment, &timings).await;
-            if let Some(ports) = replaced(&agent, &checker, &timings).await {
+            if let Some(ports) = replaced(&parent, &checker, &timings).await {
                 return Input::PortsReplaced { incarnation, ports };
             }
             let make = async {
@@ -458,15 +460,17 @@ fn removal_deadline(timings: &Timings) -> Duration {
 
 /// Returns the ports of an alloc that is about to start, if other programs hold some that it had.
 async fn replaced(
-    agent: &Address<agent::Msg>,
+    parent: &Recipient<Event>,
     checker: &Checker,
     timings: &Timings,
 ) -> Option<Vec<MappedPort>> {
     if !checker.has_lost_ports().await {
         return None;
     }
-    let alloc = checker.name.alloc.clone();
-    let ports = agent.ask(timings.ask_deadline, |reply| agent::Msg::ReplacePorts { alloc, reply }).await;
-    // Without others it starts all the same. How that ends tells who holds them.
-    ports.ok().flatten().filter(|ports| *ports != checker.ports)
+
+    // Without new ports the container starts anyway, and its failure names the program that holds the old ones.
+    let (reply, answer) = Reply::channel();
+    parent.tell(Event::PortsLost { alloc: checker.name.alloc.clone(), reply }).ok()?;
+    let ports = tokio::time::timeout(timings.ask_deadline, answer).await.ok()?.ok()?;
+    ports.filter(|ports| *ports != checker.ports)
 }

@@ -8,6 +8,7 @@
 
 mod check;
 mod effects;
+mod events;
 mod hooks;
 mod launch;
 mod layer;
@@ -42,14 +43,15 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+use crate::images;
 use crate::kit::{Actor, ActorContext, Address, Crash, Reply, TaskHandle, TaskPanicked, TimerHandle};
 use crate::metrics::ContainerOomKills;
 use crate::recipient::Recipient;
 use crate::secrets::SealedSecrets;
 use crate::services::Resolvers;
 use crate::volumes::{Confirmations, VolumeProgress};
-use crate::{agent, images};
 
+pub use events::Event;
 pub use lease::CatchUp;
 pub(crate) use mounts::ping;
 pub use start_limiter::StartLimiter;
@@ -130,13 +132,13 @@ pub struct AllocContext {
 pub struct Args {
     pub home: AllocContext,
     pub begin: StartAlloc,
-    pub agent: Address<agent::Msg>,
+    pub parent: Recipient<Event>,
     pub images: Address<images::Msg>,
 }
 
 pub struct Alloc {
     home: AllocContext,
-    agent: Address<agent::Msg>,
+    parent: Recipient<Event>,
     images: Address<images::Msg>,
     life: AllocStateMachine,
     timers: BTreeMap<TimerKind, TimerHandle>,
@@ -164,11 +166,11 @@ impl Actor for Alloc {
 
     async fn start(ctx: &ActorContext<Self>, args: Args) -> Result<Self, Crash> {
         let (life, is_recorded) = revive(ctx, &args).await?;
-        let Args { home, agent, images, .. } = args;
+        let Args { home, parent, images, .. } = args;
         let alloc = life.status().id.clone();
         let mut state = Self {
             home,
-            agent,
+            parent,
             images,
             life,
             timers: BTreeMap::new(),
@@ -190,7 +192,7 @@ impl Actor for Alloc {
         }
         // What was heard of it, and orders that came while it was away.
         let record = is_recorded.then(|| state.life.status().clone());
-        state.agent.tell(agent::Msg::Woke { alloc, record })?;
+        state.parent.tell(Event::Started { alloc, record })?;
         Ok(state)
     }
 
@@ -355,7 +357,7 @@ impl Alloc {
             reply.send(self.life.status().revision);
         }
         if self.life.is_over() {
-            self.agent.tell(agent::Msg::Over { alloc: self.alloc().clone() })?;
+            self.parent.tell(Event::Ended { alloc: self.alloc().clone() })?;
         }
         Ok(())
     }
