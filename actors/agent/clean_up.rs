@@ -7,9 +7,9 @@ use mill_model::{AllocId, ContainerName, Incarnation, Phase};
 use tracing::{debug, info, warn};
 
 use super::{Agent, Msg};
-use crate::alloc::OutputEvent;
 use crate::images;
 use crate::kit::ActorContext;
+use crate::plane_link::OutputEvent;
 
 #[derive(Debug, Default)]
 pub struct LocalAllocs {

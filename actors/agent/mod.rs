@@ -29,11 +29,12 @@ use serde_json::{Value, json};
 use strum::IntoStaticStr;
 use tracing::{info, warn};
 
-use crate::alloc::{self, Alloc, AllocContext, OutputEvent, RecordUnavailable};
+use crate::alloc::{self, Alloc, AllocContext, RecordUnavailable};
 use crate::images::{self, Images, PullProgress};
 use crate::kit::{
     Actor, ActorContext, Address, Crash, Reply, Restart, TaskHandle, TaskPanicked, TimerHandle,
 };
+use crate::plane_link::OutputEvent;
 use crate::recipient::Recipient;
 use crate::withdrawal::Withdraw;
 use prefetch::Prefetch;

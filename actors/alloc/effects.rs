@@ -21,11 +21,12 @@ use super::mounts::{check_data, mounts, prepare_directories, until_confirmed, un
 use super::network::{ContainerNetwork, until_known, until_owner_runs};
 use super::slow_start::overdue;
 
-use super::streams::{OutputEvent, open};
+use super::streams::open;
 use super::{Alloc, Event, Msg, layer};
 use crate::images;
 use crate::kit::{ActorContext, Crash, Reply};
 use crate::metrics::ContainerOomKills;
+use crate::plane_link::OutputEvent;
 use crate::recipient::Recipient;
 
 impl Alloc {

@@ -15,7 +15,7 @@ use mill_model::{ContainerName, DecryptedSecrets, ExecError, Failure, NodeName, 
 use thiserror::Error;
 
 use super::network::ContainerNetwork;
-use super::streams::OutputPipes;
+use crate::plane_link::OutputPipes;
 
 /// Error of preparing a container's start. A deploy refuses all of these before anything changes.
 #[derive(Debug, Clone, Error)]

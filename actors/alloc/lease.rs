@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use mill_alloc::{Assignment, no_lease};
 use mill_control::leases::may_renew;
 use mill_drivers::error_chain;
@@ -17,9 +16,6 @@ use crate::kit::ActorContext;
 
 /// A request can get lost in an election, so each lease has time for this many.
 const ATTEMPTS_PER_LEASE: u32 = 4;
-
-/// Waits until this node's state has every committed entry. Returns false if no majority confirms that.
-pub type CatchUp = Arc<dyn Fn() -> BoxFuture<'static, bool> + Send + Sync>;
 
 impl Alloc {
     pub(super) fn holds_lease(&self) -> bool {

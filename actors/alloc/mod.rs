@@ -46,16 +46,15 @@ use tracing::{info, warn};
 use crate::images;
 use crate::kit::{Actor, ActorContext, Address, Crash, Reply, TaskHandle, TaskPanicked, TimerHandle};
 use crate::metrics::ContainerOomKills;
+use crate::plane_link::OutputEvent;
+use crate::raft::CatchUp;
 use crate::recipient::Recipient;
 use crate::secrets::SealedSecrets;
 use crate::services::Resolvers;
 use crate::volumes::{Confirmations, VolumeProgress};
 
 pub use events::Event;
-pub use lease::CatchUp;
-pub(crate) use mounts::ping;
 pub use start_limiter::StartLimiter;
-pub use streams::{OutputEvent, OutputPipes};
 
 /// Looks that fail before anyone is told: the runtime may just be started anew.
 const LOOKS_UNTOLD: u32 = 3;

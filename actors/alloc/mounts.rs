@@ -1,6 +1,5 @@
 //! Makes the directories that a container sees, or finds them as an earlier run left them.
 
-use std::io;
 use std::sync::Arc;
 
 use mill_alloc::Assignment;
@@ -8,16 +7,16 @@ use mill_control::node::storage::{are_created, local_volumes, required_data};
 use mill_drivers::bind_source::BindSource;
 use mill_drivers::containers::{Mount, MountOwner};
 use mill_drivers::node_drivers::Drivers;
-use mill_drivers::volumes::{EphemeralVolumes, MountedVolume, VolumeError, WriterStart};
+use mill_drivers::volumes::{MountedVolume, WriterStart};
 use mill_model::spec::{VolumeKind, VolumeMount};
 use mill_model::volume::file_server;
 use mill_model::{Timings, VolumeId};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::AllocContext;
 use super::launch::LaunchError;
 use super::layer::{is_part_of_layer, temporary_volumes};
-use crate::volumes::require_data;
+use crate::volumes::{ping, require_data};
 
 /// Waits until it is known whether the alloc's volumes have failed over.
 pub(super) async fn until_confirmed(home: &AllocContext, assignment: &Assignment, timings: &Timings) {
@@ -163,17 +162,4 @@ pub(super) async fn mounts(
         });
     }
     Ok((mounts, persistent))
-}
-
-/// Asks a file server whether it answers.
-pub(crate) async fn ping(
-    scratch: &dyn EphemeralVolumes,
-    server: &str,
-    timings: &Timings,
-) -> Result<(), VolumeError> {
-    let silent = || VolumeError::ServerAway {
-        server: server.to_owned(),
-        source: Arc::new(io::ErrorKind::TimedOut.into()),
-    };
-    timeout(timings.file_server_look, scratch.ping(server)).await.unwrap_or_else(|_| Err(silent()))
 }

@@ -15,6 +15,7 @@
 
 mod link;
 mod open_requests;
+mod output;
 mod streams;
 #[cfg(test)]
 mod tests;
@@ -35,18 +36,18 @@ use strum::IntoStaticStr;
 use tokio::sync::watch;
 use tracing::{info, warn};
 
-use crate::alloc;
 use crate::kit::{self, ActorContext, Crash, TaskHandle, TaskPanicked, TimerHandle};
 use crate::plane::{ProbeTable, Tables};
 use link::{LinkError, NewConnection, PlaneConnection, StatusSubscription};
 pub use open_requests::OpenRequests;
+pub use output::{OutputEvent, OutputPipes};
 use streams::Streams;
 
 #[derive(Debug, IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
 pub enum Msg {
     /// News of containers' output.
-    Streams(alloc::OutputEvent),
+    Streams(OutputEvent),
     /// Part of the mesh that the data plane must carry.
     Mesh(PlaneMesh),
     /// The routes have changed, or the replicas behind them.
@@ -270,9 +271,9 @@ impl PlaneLink {
         Ok(())
     }
 
-    async fn news(&mut self, ctx: &Hand, news: alloc::OutputEvent) {
+    async fn news(&mut self, ctx: &Hand, news: OutputEvent) {
         match news {
-            alloc::OutputEvent::Open { name, workload, log_size, reply } => {
+            OutputEvent::Open { name, workload, log_size, reply } => {
                 // The container starts without waiting for a plane: its pipes are held here.
                 reply.send(
                     self.streams
@@ -281,9 +282,9 @@ impl PlaneLink {
                         .map_err(|error| Crash::from(error).to_string()),
                 );
             }
-            alloc::OutputEvent::Ended { name } => self.streams.ended(&name),
-            alloc::OutputEvent::Forget { alloc } => self.streams.forget(alloc).await,
-            alloc::OutputEvent::All(outputs) => {
+            OutputEvent::Ended { name } => self.streams.ended(&name),
+            OutputEvent::Forget { alloc } => self.streams.forget(alloc).await,
+            OutputEvent::All(outputs) => {
                 if let Err(error) = self.args.plane.keep_small().await {
                     warn!(%error, "failed to trim the data plane's log");
                 }

@@ -10,7 +10,7 @@ use mill_model::{AllocId, Bytes, ContainerName, Workload};
 use mill_rpc::v1;
 use tracing::warn;
 
-use crate::alloc::OutputPipes;
+use super::OutputPipes;
 use crate::plane::{LogStream, stream_name};
 
 /// A stream that isn't drained.

@@ -18,7 +18,6 @@ use mill_drivers::net::FakeNet;
 use mill_model::{AllocId, ContainerName, Incarnation, Timestamp, Timings};
 
 use super::*;
-use crate::alloc::OutputPipes;
 use crate::kit::{ActorTree, Address, Reply};
 use crate::plane;
 
@@ -121,18 +120,13 @@ fn alloc_id() -> AllocId {
 async fn open(link: &Address<Msg>, incarnation: u32) -> OutputPipes {
     let (reply, pipes) = Reply::channel();
     let workload = mill_model::Workload { project: "shop".parse().unwrap(), name: "web".parse().unwrap() };
-    link.tell(Msg::Streams(alloc::OutputEvent::Open {
-        name: name(incarnation),
-        workload,
-        log_size: None,
-        reply,
-    }))
-    .unwrap();
+    link.tell(Msg::Streams(OutputEvent::Open { name: name(incarnation), workload, log_size: None, reply }))
+        .unwrap();
     pipes.await.unwrap().unwrap()
 }
 
 fn ended(link: &Address<Msg>, incarnation: u32) {
-    link.tell(Msg::Streams(alloc::OutputEvent::Ended { name: name(incarnation) })).unwrap();
+    link.tell(Msg::Streams(OutputEvent::Ended { name: name(incarnation) })).unwrap();
 }
 
 /// A container's end of a pipe, and something printed.
@@ -160,7 +154,7 @@ fn compare(link: &ActorTree<Msg>, runs: &[u32], known: bool) {
         let _ = node.caught_up(term).unwrap();
     }
     let containers: Vec<_> = runs.iter().map(|run| (alloc_id(), Incarnation(*run))).collect();
-    link.root().tell(Msg::Streams(alloc::OutputEvent::All(node.outputs(&containers)))).unwrap();
+    link.root().tell(Msg::Streams(OutputEvent::All(node.outputs(&containers)))).unwrap();
 }
 
 async fn read(planes: &Planes) -> Vec<String> {
@@ -287,7 +281,7 @@ async fn a_forgotten_allocs_logs_move_to_those_of_its_service() {
     let pipes = open(&link.root(), 1).await;
     let _container = print(&pipes.stdout, "x\n");
     until("it is read", async || read(&planes).await == ["x"]).await;
-    link.root().tell(Msg::Streams(alloc::OutputEvent::Forget { alloc: alloc_id() })).unwrap();
+    link.root().tell(Msg::Streams(OutputEvent::Forget { alloc: alloc_id() })).unwrap();
     until("nothing is left", async || !planes.path().join("allocs/web-7k2f").exists()).await;
     until("the plane has heard", async || {
         let seen = observed(&link).await;
@@ -307,7 +301,7 @@ async fn last_lines_of_an_alloc_that_is_forgotten_without_a_plane_are_retained()
     until("the plane has tables", async || observed(&link).await["acknowledged"] != 0).await;
     planes.kill();
     drop(print(&pipes.stderr, "panic\n"));
-    link.root().tell(Msg::Streams(alloc::OutputEvent::Forget { alloc: alloc_id() })).unwrap();
+    link.root().tell(Msg::Streams(OutputEvent::Forget { alloc: alloc_id() })).unwrap();
     until("nothing is left", async || !planes.path().join("allocs/web-7k2f").exists()).await;
     let [log] = planes.logs().retained(None).await.unwrap().try_into().unwrap();
     let output = planes.logs().read_retained(&log, Query::default()).await.unwrap();

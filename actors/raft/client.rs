@@ -3,12 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use mill_fsm::{Command, CommandOutput};
 use thiserror::Error;
 
 use super::{Msg, ProposeError};
-use crate::alloc::CatchUp;
 use crate::kit::{Address, AskError, JobError};
+
+/// Waits until this node's state has every committed entry. Returns false if no majority confirms that.
+pub type CatchUp = Arc<dyn Fn() -> BoxFuture<'static, bool> + Send + Sync>;
 
 #[derive(Clone)]
 pub struct LogClient {

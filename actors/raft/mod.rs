@@ -33,7 +33,7 @@ mod state;
 mod takeover;
 mod transport;
 
-pub use client::{CommitError, LogClient};
+pub use client::{CatchUp, CommitError, LogClient};
 pub use log_clock::LogClock;
 pub use msg::{LogEnd, Msg, ProposeError, PublishedState, Unreachable, UnreachableNodes};
 pub use service::Service;

@@ -1,15 +1,17 @@
 //! Asks the NFS servers of this node's containers whether they answer, for `mill status`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::sync::Arc;
 
 use futures::future::join_all;
 use mill_drivers::error_chain;
+use mill_drivers::volumes::{EphemeralVolumes, VolumeError};
+use mill_model::Timings;
 use mill_model::volume::file_server;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 use tracing::info;
 
-use crate::alloc::ping;
 use crate::kit::{Job, JobError, JobResult};
 use crate::member::{JobContext, MemberContext};
 
@@ -54,6 +56,19 @@ impl Job for FileServers {
         }
         Err(JobError::new(silent.into_values().collect::<Vec<_>>().join("; ")))
     }
+}
+
+/// Asks a file server whether it answers.
+pub(crate) async fn ping(
+    scratch: &dyn EphemeralVolumes,
+    server: &str,
+    timings: &Timings,
+) -> Result<(), VolumeError> {
+    let silent = || VolumeError::ServerAway {
+        server: server.to_owned(),
+        source: Arc::new(io::ErrorKind::TimedOut.into()),
+    };
+    timeout(timings.file_server_look, scratch.ping(server)).await.unwrap_or_else(|_| Err(silent()))
 }
 
 fn servers_in_use(node: &MemberContext) -> BTreeSet<String> {

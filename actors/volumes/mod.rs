@@ -29,6 +29,7 @@ use strum::IntoStaticStr;
 use tokio::time::Instant;
 
 pub use confirmations::Confirmations;
+pub(crate) use file_servers::ping;
 pub use presence::open_data;
 pub(crate) use presence::require_data;
 pub use progress::{VolumeProgress, VolumeTrouble};

@@ -26,9 +26,8 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::*;
-use crate::alloc::OutputPipes;
 use crate::kit::ActorTree;
-use crate::plane_link::ServedIngress;
+use crate::plane_link::{OutputPipes, ServedIngress};
 use crate::secrets::SealedSecrets;
 use crate::services::Resolvers;
 use crate::withdrawal::Withdraw;
