@@ -29,13 +29,13 @@ use tokio::sync::watch;
 use crate::backend::Member;
 use crate::gossip::PeerMap;
 use crate::images::PullProgress;
-use crate::kit::{Actor, ActorContext, Address, ChildError, Job};
+use crate::keys;
+use crate::kit::{Actor, ActorContext, ChildError, Job};
 use crate::metrics::ContainerUsage;
 use crate::plane_link::ServedIngress;
 use crate::raft::{LogClient, PublishedState};
 use crate::rpc::Peers;
 use crate::volumes::{Confirmations, VolumeProgress};
-use crate::{keys, mesh, raft};
 
 /// Settings of a node, given by its operator.
 #[derive(Debug, Clone)]
@@ -68,10 +68,6 @@ pub struct Settings {
 pub struct Channels {
     /// Name and certificate with which the API answers.
     pub member: watch::Sender<Option<Arc<Member>>>,
-    pub log: watch::Sender<Option<Address<raft::Msg>>>,
-    pub keys: watch::Sender<Option<Address<keys::Msg>>>,
-    /// This node's end of the mesh, if the cluster has one.
-    pub mesh: watch::Sender<Option<Address<mesh::Msg>>>,
     /// Connections to other nodes, for the API.
     pub peers: watch::Sender<Option<Peers>>,
     /// Public keys by which the mesh knows this node, the key in use first.

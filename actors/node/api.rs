@@ -32,13 +32,14 @@ impl Node {
             actors: ctx.introspect(),
             plane: self.args.plane_socket.clone(),
             channels: Arc::clone(&self.channels),
+            addresses: Arc::clone(&self.addresses),
             timings: Arc::clone(ctx.timings()),
         };
         let observer = Arc::new(Observer {
             about,
             member: self.channels.member.subscribe(),
             published: self.args.published.clone(),
-            raft: self.channels.log.subscribe(),
+            raft: self.addresses.raft.subscribe(),
             peers: self.channels.peers.subscribe(),
             backend: Arc::new(backend),
             timings: Arc::clone(ctx.timings()),

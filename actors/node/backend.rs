@@ -40,6 +40,7 @@ use tonic::transport::{Channel, Endpoint};
 
 use super::Msg;
 use super::disk_use;
+use super::member_actors::Addresses;
 
 /// Looks at the machine.
 pub type Doctor = Arc<dyn Fn() -> BoxFuture<'static, Vec<Finding>> + Send + Sync>;
@@ -56,6 +57,7 @@ pub(super) struct NodeBackend {
     /// The plane's socket.
     pub(super) plane: PathBuf,
     pub(super) channels: Arc<Channels>,
+    pub(super) addresses: Arc<Addresses>,
     pub(super) timings: Arc<mill_model::Timings>,
 }
 
@@ -149,14 +151,14 @@ impl Backend for NodeBackend {
     }
 
     async fn next_ca(&self, until: Timestamp) -> Result<Command, ApiError> {
-        let keys = self.channels.keys.borrow().clone();
+        let keys = self.addresses.keys.borrow().clone();
         let keys = keys.ok_or_else(|| ApiError::new(Code::Unavailable, "this node belongs to no cluster"))?;
         let answer = keys.ask(self.timings.ask_deadline, |reply| keys::Msg::PrepareCa { until, reply }).await;
         answer.map_err(|error| unanswered(&error))?
     }
 
     async fn mesh(&self) -> Result<Option<(mesh::MeshStatus, Peers)>, ApiError> {
-        let Some(room) = self.channels.mesh.borrow().clone() else { return Ok(None) };
+        let Some(room) = self.addresses.mesh.borrow().clone() else { return Ok(None) };
         let told = room.ask(self.timings.ask_deadline, mesh::Msg::Tell).await;
         let mut told = told.map_err(|error| {
             ApiError::new(Code::Unavailable, "the mesh is restarting").because(error.to_string())

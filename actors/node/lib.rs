@@ -56,7 +56,7 @@ use tracing::{info, warn};
 use backend::Doctor;
 use init::{BootstrapResult, PendingInit};
 use join::PendingJoin;
-use member_actors::MemberActors;
+use member_actors::{Addresses, MemberActors};
 pub use mill_actors::member::Settings;
 
 /// Messages to the root actor.
@@ -154,6 +154,7 @@ pub struct Node {
     timings: Arc<Timings>,
     link: Address<plane_link::Msg>,
     channels: Arc<Channels>,
+    addresses: Arc<Addresses>,
     /// API requests that other nodes pass on to this one. It holds the API server, which holds the channels.
     entrance: InternodeListener,
     /// `None` until the node has an identity.
@@ -191,6 +192,7 @@ impl Actor for Node {
             timings: Arc::clone(ctx.timings()),
             link,
             channels,
+            addresses: Arc::default(),
             entrance: InternodeListener::default(),
             member: None,
             leads: None,

@@ -55,6 +55,15 @@ pub(super) struct MemberActors {
     withdrawal: Withdrawal,
 }
 
+/// Addresses of the actors that the API calls. They are `None` while the node has no identity.
+#[derive(Default)]
+pub(super) struct Addresses {
+    pub(super) raft: watch::Sender<Option<Address<raft::Msg>>>,
+    pub(super) keys: watch::Sender<Option<Address<keys::Msg>>>,
+    /// Stays `None` in a cluster without a mesh.
+    pub(super) mesh: watch::Sender<Option<Address<mill_actors::mesh::Msg>>>,
+}
+
 impl Node {
     pub(super) fn start_member(&mut self, ctx: &ActorContext<Self>, identity: Identity) -> Result<(), Crash> {
         let node = self.install_keys(ctx, identity)?;
@@ -121,7 +130,7 @@ impl Node {
         let context = JobContext { node: Arc::clone(&node), log };
         jobs::start(ctx, &context)?;
         let volumes = ctx.spawn_child::<Volumes>("volumes", context, Restart::Forever)?;
-        self.channels.log.send_replace(Some(raft.clone()));
+        self.addresses.raft.send_replace(Some(raft.clone()));
         let member = MemberActors { node, raft, agent, volumes, withdrawal };
         self.answer_nodes(ctx, &member)?;
         self.member = Some(member);
@@ -161,7 +170,7 @@ impl Node {
         });
         keys::install(&node, &own_keys);
         let keys = ctx.spawn_child::<NodeKeys>("keys", Arc::clone(&node), Restart::Forever)?;
-        self.channels.keys.send_replace(Some(keys));
+        self.addresses.keys.send_replace(Some(keys));
         Ok(node)
     }
 
@@ -235,7 +244,7 @@ impl Node {
             plane: Recipient::new(move |carry| link.tell(plane_link::Msg::Mesh(carry))),
         };
         let mesh = ctx.spawn_child::<mill_actors::mesh::Mesh>("mesh", args, Restart::Forever)?;
-        self.channels.mesh.send_replace(Some(mesh));
+        self.addresses.mesh.send_replace(Some(mesh));
         Ok(())
     }
 
