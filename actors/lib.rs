@@ -11,6 +11,7 @@ pub mod alloc;
 pub mod backend;
 pub mod backups;
 pub mod certificates;
+pub mod channels;
 pub mod clones;
 pub mod containerd;
 pub mod datapath;

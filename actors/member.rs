@@ -1,6 +1,5 @@
-//! Defines all that the root actor shares with its background jobs and its API.
+//! Defines the context that the root actor gives to the jobs and actors of a cluster member.
 
-use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,7 +12,6 @@ use mill_drivers::identity::Identity;
 use mill_drivers::images::architecture;
 use mill_drivers::node_directory::NodeDirectory;
 use mill_drivers::node_drivers::NodeDrivers;
-use mill_drivers::seal::DatagramSeal;
 use mill_fsm::Cluster;
 use mill_fsm::level::{
     APPLICATIONS, CONTAINER_NETWORK, MESH_KEYS, MIRROR_CHANGES, MIRRORS, PRIVILEGES, PROJECT_UPDATES,
@@ -21,21 +19,14 @@ use mill_fsm::level::{
 };
 use mill_model::node::{NodeFacts, NodeOffer};
 use mill_model::{
-    ClusterKeyId, Ipv4Net, MeshPublicKey, NodeName, Privileges, Resources, Roles, Timestamp, Timings,
-    TlsKeyPin,
+    ClusterKeyId, Ipv4Net, NodeName, Privileges, Resources, Roles, Timestamp, Timings, TlsKeyPin,
 };
 use tokio::sync::watch;
 
-use crate::backend::Member;
-use crate::gossip::PeerMap;
-use crate::images::PullProgress;
-use crate::keys;
+use crate::channels::Channels;
 use crate::kit::{Actor, ActorContext, ChildError, Job};
-use crate::metrics::ContainerUsage;
-use crate::plane_link::ServedIngress;
 use crate::raft::{LogClient, PublishedState};
 use crate::rpc::Peers;
-use crate::volumes::{Confirmations, VolumeProgress};
 
 /// Settings of a node, given by its operator.
 #[derive(Debug, Clone)]
@@ -61,50 +52,6 @@ pub struct Settings {
     pub cgroup_parent: String,
     /// Version of this binary.
     pub version: String,
-}
-
-/// Values that one child of the root actor publishes and others read. They outlive a restart of any child.
-#[derive(Default)]
-pub struct Channels {
-    /// Name and certificate with which the API answers.
-    pub member: watch::Sender<Option<Arc<Member>>>,
-    /// Connections to other nodes, for the API.
-    pub peers: watch::Sender<Option<Peers>>,
-    /// Public keys by which the mesh knows this node, the key in use first.
-    pub mesh_keys: watch::Sender<Vec<MeshPublicKey>>,
-    pub(crate) keys_in_use: watch::Sender<KeysInUse>,
-    /// Set when the node has got its root key.
-    pub is_unsealed: watch::Sender<bool>,
-    pub gossip_seal: watch::Sender<DatagramSeal>,
-    /// Condition of the other nodes.
-    pub seen: watch::Sender<PeerMap>,
-    pub pulls: PullProgress,
-    pub used: watch::Sender<Arc<ContainerUsage>>,
-    /// Progress of the data plane in serving the routes.
-    pub served: watch::Sender<ServedIngress>,
-    /// Reason for which the last scheduled backup failed.
-    pub backup_trouble: watch::Sender<Option<String>>,
-    /// Index of the log up to which this node's tables lead connections.
-    pub installed: watch::Sender<u64>,
-    /// The addresses of this node's containers that its kernel and its name server know.
-    pub known_addresses: watch::Sender<BTreeSet<std::net::Ipv4Addr>>,
-    pub volumes: Arc<VolumeProgress>,
-    pub confirmations: Confirmations,
-    /// The start of this daemon, as its API reports it.
-    pub running_since: watch::Sender<Timestamp>,
-    /// Set when this machine has been marked as a clone.
-    pub is_clone: watch::Sender<bool>,
-    /// File servers of this node's containers that don't answer.
-    pub silent_servers: watch::Sender<BTreeSet<String>>,
-}
-
-/// Shared keys of the cluster that this node uses.
-#[derive(Debug, Default)]
-pub(crate) struct KeysInUse {
-    /// Certificate of the CA, PEM.
-    pub ca: String,
-    /// `None` stands for the first cluster key.
-    pub cluster_key: Option<ClusterKeyId>,
 }
 
 /// A node that has an identity, as its background jobs see it.
@@ -218,7 +165,7 @@ impl MemberContext {
     /// Returns true if this node uses the newest keys of this state.
     pub(crate) fn follows_keys(&self, cluster: &Cluster) -> bool {
         let used = self.channels.keys_in_use.borrow();
-        used.ca == cluster.ca_certificate && used.cluster_key == keys::newest(cluster)
+        used.ca == cluster.ca_certificate && used.cluster_key == newest_cluster_key(cluster)
     }
 
     /// Returns true if this node leads, and can open the cluster's encrypted values.
@@ -268,4 +215,9 @@ impl MemberContext {
             |network: &Ipv4Net| cluster.settings.container_network.is_some_and(|it| it.contains(network));
         self.settings.offer.used_networks.iter().copied().filter(|network| !is_own(network)).collect()
     }
+}
+
+/// Returns the newest cluster key of a state. `None` stands for the first one.
+pub(crate) fn newest_cluster_key(cluster: &Cluster) -> Option<ClusterKeyId> {
+    cluster.keys.cluster_key.as_ref().map(|key| key.id)
 }

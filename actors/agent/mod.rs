@@ -30,7 +30,8 @@ use strum::IntoStaticStr;
 use tracing::{info, warn};
 
 use crate::alloc::{self, Alloc, AllocContext, RecordUnavailable};
-use crate::images::{self, Images, PullProgress};
+use crate::channels::PullProgress;
+use crate::images::{self, Images};
 use crate::kit::{
     Actor, ActorContext, Address, Crash, Reply, Restart, TaskHandle, TaskPanicked, TimerHandle,
 };

@@ -43,6 +43,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+use crate::channels::{Confirmations, VolumeProgress};
 use crate::images;
 use crate::kit::{Actor, ActorContext, Address, Crash, Reply, TaskHandle, TaskPanicked, TimerHandle};
 use crate::metrics::ContainerOomKills;
@@ -51,7 +52,6 @@ use crate::raft::CatchUp;
 use crate::recipient::Recipient;
 use crate::secrets::SealedSecrets;
 use crate::services::Resolvers;
-use crate::volumes::{Confirmations, VolumeProgress};
 
 pub use events::Event;
 pub use start_limiter::StartLimiter;

@@ -6,6 +6,7 @@ use mill_drivers::seal::ClusterKey;
 use mill_model::{Networks, Timings};
 
 use super::*;
+use crate::channels::pairs_apart;
 use crate::examples::{cluster, facts};
 use crate::kit::ActorTree;
 

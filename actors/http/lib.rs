@@ -39,7 +39,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use arc_swap::ArcSwap;
-use mill_actors::backend::Member;
+use mill_actors::channels::Member;
 use mill_actors::kit::{Actor, ActorContext, Crash, TaskHandle, TaskPanicked};
 use mill_actors::monitor::Observer;
 use mill_model::limits::EXEC_SESSIONS_MAX;

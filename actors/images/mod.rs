@@ -8,7 +8,6 @@
 
 mod copies;
 mod pull;
-mod pull_progress;
 #[cfg(test)]
 mod tests;
 
@@ -28,10 +27,10 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
+use crate::channels::PullProgress;
 use crate::kit::{Actor, ActorContext, Address, AskError, Crash, Reply, Restart, TaskHandle, TaskPanicked};
 
 pub use copies::ImageCopies;
-pub use pull_progress::PullProgress;
 
 #[derive(Debug, IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]

@@ -15,6 +15,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::warn;
 
+use crate::channels::PullProgress;
 use crate::kit::{Actor, ActorContext, Address, Crash, TaskHandle, TaskPanicked, TimerHandle};
 use crate::recorder::outcome;
 
@@ -31,7 +32,7 @@ pub(super) enum Msg {
 pub(super) struct Args {
     pub(super) drivers: Drivers,
     pub(super) image: ImageRef,
-    pub(super) pulls: super::PullProgress,
+    pub(super) pulls: PullProgress,
     pub(super) images: Address<super::Msg>,
 }
 

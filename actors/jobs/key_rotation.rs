@@ -16,10 +16,10 @@ use mill_fsm::{Cluster, Command, ResealedValues};
 use mill_model::limits;
 use tracing::error;
 
-use crate::keys::{Due, RenewalError, newest, rotation};
+use crate::keys::{Due, RenewalError, rotation};
 use crate::kit::{Job, JobError, JobResult};
 use crate::logins;
-use crate::member::{JobContext, MemberContext};
+use crate::member::{JobContext, MemberContext, newest_cluster_key};
 
 pub(super) struct KeyRotation(pub(super) JobContext);
 
@@ -60,7 +60,7 @@ fn next_step(node: &MemberContext, cluster: &Cluster) -> Result<Command, Renewal
 
 /// As many values as one entry may have, encrypted with the newest cluster key.
 fn reseal(seal: &dyn Seal, cluster: &Cluster) -> Result<ResealedValues, RenewalError> {
-    let key = newest(cluster).ok_or(SealError::OtherKey)?;
+    let key = newest_cluster_key(cluster).ok_or(SealError::OtherKey)?;
     let mut room = limits::RESEALED_BYTES_PER_ENTRY;
     let mut again = |label: &str, sealed: &[u8]| -> Result<Option<Vec<u8>>, RenewalError> {
         if room == 0 {

@@ -18,7 +18,7 @@ use tracing::{error, info, warn};
 
 use super::RenewalError;
 use super::mesh_key::make_next_key;
-use crate::backend::Member;
+use crate::channels::Member;
 use crate::kit::Crash;
 use crate::member::MemberContext;
 

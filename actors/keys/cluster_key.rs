@@ -13,9 +13,10 @@ use mill_fsm::Cluster;
 use mill_model::SecretBox;
 use tracing::info;
 
-use super::rotation::{LABEL, newest};
+use super::rotation::LABEL;
 use super::{Msg, NodeKeys, RenewalError};
 use crate::kit::ActorContext;
+use crate::member::newest_cluster_key;
 
 impl NodeKeys {
     /// Takes the state's cluster key into use, unless this node has it.
@@ -63,7 +64,8 @@ impl NodeKeys {
     pub(super) fn forget_old_cluster_key(&mut self) -> Result<(), RenewalError> {
         let cluster = self.node.cluster();
         let key = self.node.home.keys()?.cluster;
-        let is_unused = newest(&cluster) == Some(key.id()?) && !cluster.keys.reseals && key != key.newest();
+        let is_unused =
+            newest_cluster_key(&cluster) == Some(key.id()?) && !cluster.keys.reseals && key != key.newest();
         if is_unused && self.old_key_unused {
             self.node.home.replace_cluster_key(&key.newest())?;
             self.node.outside.drivers.seal.reload();

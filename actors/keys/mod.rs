@@ -35,7 +35,7 @@ use crate::kit::{Actor, ActorContext, Crash, Reply, TaskHandle, TaskPanicked, Ti
 use crate::logins;
 use crate::member::MemberContext;
 use certificate::Renewal;
-pub(crate) use rotation::{Due, newest, rotation};
+pub(crate) use rotation::{Due, rotation};
 pub use signing::SigningService;
 
 #[derive(Debug, IntoStaticStr)]

@@ -3,7 +3,7 @@
 use mill_drivers::certificates::Keys;
 use mill_drivers::seal::seal_for_nodes;
 use mill_fsm::{CaRotation, Cluster, KeyRotation, RetiringCa, SealedClusterKey};
-use mill_model::{ClusterKeyId, MeshPublicKey, SecretBox, Timestamp, limits};
+use mill_model::{MeshPublicKey, SecretBox, Timestamp, limits};
 
 use super::RenewalError;
 
@@ -15,11 +15,6 @@ pub(super) const LABEL: &str = "cluster";
 pub(crate) struct Due {
     pub ca: bool,
     pub cluster_key: bool,
-}
-
-/// Returns the newest cluster key of a state. `None` stands for the first one.
-pub(crate) fn newest(cluster: &Cluster) -> Option<ClusterKeyId> {
-    cluster.keys.cluster_key.as_ref().map(|key| key.id)
 }
 
 /// New keys, encrypted for the nodes that there are. The CA before is trusted until the second time.

@@ -27,10 +27,8 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::{debug, warn};
 
+use crate::channels::ContainerUsage;
 use crate::kit::{Actor, ActorContext, Crash, TaskHandle, TaskPanicked, TimerHandle};
-
-/// CPU and memory use of each container: the CPU time between the last two samples, and the memory at the last one.
-pub type ContainerUsage = BTreeMap<ContainerName, Usage>;
 
 /// Processes of each container that the kernel killed because memory ran out. Without the containers that lost none.
 pub type ContainerOomKills = BTreeMap<ContainerName, OomKills>;

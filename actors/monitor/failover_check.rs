@@ -1,4 +1,4 @@
-//! Finds out whether this node's volumes have failed over while it was off (see [`crate::volumes::Confirmations`]).
+//! Finds out whether this node's volumes have failed over while it was off (see [`crate::channels::Confirmations`]).
 //!
 //! # Why
 //! Without a leader, the standby node can tell: it completes every failover itself, so it knows of each one that has begun.

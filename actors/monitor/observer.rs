@@ -12,7 +12,8 @@ use mill_views::View;
 use tokio::sync::watch;
 
 use super::records::Records;
-use crate::backend::{Backend, DaemonInfo, Member};
+use crate::backend::{Backend, DaemonInfo};
+use crate::channels::Member;
 use crate::kit::Address;
 use crate::raft::{self, LogClient};
 use crate::rpc::Peers;

@@ -27,14 +27,14 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use mill_actors::agent;
 use mill_actors::backups::BackupPlan;
+use mill_actors::channels::{Channels, ServedIngress};
 use mill_actors::containerd::Containerd;
 use mill_actors::kit::{
     Actor, ActorContext, ActorTree, Address, Crash, Reply, Restart, StartError, StopError, TaskHandle,
     TaskPanicked,
 };
-use mill_actors::member::Channels;
 use mill_actors::plane::ProbeTable;
-use mill_actors::plane_link::{self, PlaneLink, ServedIngress};
+use mill_actors::plane_link::{self, PlaneLink};
 use mill_actors::raft::{self, PublishedState};
 use mill_actors_http::InternodeListener;
 use mill_api::ApiError;

@@ -20,7 +20,6 @@ mod streams;
 #[cfg(test)]
 mod tests;
 
-use std::net::SocketAddrV4;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -36,6 +35,7 @@ use strum::IntoStaticStr;
 use tokio::sync::watch;
 use tracing::{info, warn};
 
+use crate::channels::ServedIngress;
 use crate::kit::{self, ActorContext, Crash, TaskHandle, TaskPanicked, TimerHandle};
 use crate::plane::{ProbeTable, Tables};
 use link::{LinkError, NewConnection, PlaneConnection, StatusSubscription};
@@ -69,21 +69,6 @@ pub enum Msg {
     Lent(Result<(), TaskPanicked>),
     /// Time to try again.
     Again,
-}
-
-/// Progress of the data plane in serving the routes.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ServedIngress {
-    /// The table that the plane took last; `None`: no plane is reached, and so no visitor.
-    pub table: Option<Arc<IngressTable>>,
-    /// The names that the plane took last.
-    pub names: Option<Arc<DnsTable>>,
-    /// Reason that the data plane doesn't serve the whole table.
-    pub trouble: Option<String>,
-    /// Address on which the name server listens. `None` if it doesn't.
-    pub name_server: Option<SocketAddrV4>,
-    /// True if this version of the data plane has no name server.
-    pub lacks_name_server: bool,
 }
 
 #[derive(Clone)]

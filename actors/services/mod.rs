@@ -33,9 +33,10 @@ use kernel_tables::KernelTables;
 pub use resolvers::Resolvers;
 use sent_routes::SentRoutes;
 
+use crate::channels::ServedIngress;
 use crate::kit::{Actor, ActorContext, Address, Crash, TaskHandle, TaskPanicked, TimerHandle};
 use crate::plane::ProbeTable;
-use crate::plane_link::{self, ServedIngress};
+use crate::plane_link;
 use crate::raft::PublishedState;
 
 #[derive(Debug, IntoStaticStr)]

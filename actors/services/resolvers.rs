@@ -9,7 +9,7 @@ use mill_model::ProjectName;
 use mill_model::dns::DOMAIN;
 use tokio::sync::watch;
 
-use crate::plane_link::ServedIngress;
+use crate::channels::ServedIngress;
 
 /// The name server as the containers of each project see it.
 #[derive(Clone)]

@@ -8,12 +8,10 @@
 //!
 //! The decisions are in `mill-volume`. A volume's actor passes events to its state machine, and runs each operation in a task.
 
-mod confirmations;
 mod expiry;
 mod file_servers;
 mod operations;
 mod presence;
-mod progress;
 mod servers;
 mod service;
 mod tasks;
@@ -28,11 +26,9 @@ use serde_json::{Value, json};
 use strum::IntoStaticStr;
 use tokio::time::Instant;
 
-pub use confirmations::Confirmations;
 pub(crate) use file_servers::ping;
 pub use presence::open_data;
 pub(crate) use presence::require_data;
-pub use progress::{VolumeProgress, VolumeTrouble};
 pub(crate) use service::Connection;
 pub use service::TransferService;
 

@@ -20,8 +20,9 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::operations::{Resources, SharedLimits, execute};
-use super::{Connection, VolumeTrouble, usage, with_context};
+use super::{Connection, usage, with_context};
 use crate::backups::store::record_duration;
+use crate::channels::VolumeTrouble;
 use crate::kit::{Actor, ActorContext, Crash, TaskHandle, TaskPanicked, TimerHandle};
 use crate::member::JobContext;
 

@@ -371,11 +371,17 @@ pub const AREAS: &[(&[&str], &[Scenario])] = &[
         &[paths::PATHS, false_positives::DOUBTS, private_network::WITHOUT_MESH],
     ),
     (
-        &["src/drivers/images/", "actors/images/"],
+        &["src/drivers/images/", "actors/images/", "actors/channels/pull_progress.rs"],
         &[bad_registries::FAULTS, progress::SLOW_REGISTRY, registries::LOGIN, prefetch::IMAGES_FIRST],
     ),
     (
-        &["src/volume/", "src/drivers/volumes/", "actors/volumes/"],
+        &[
+            "src/volume/",
+            "src/drivers/volumes/",
+            "actors/volumes/",
+            "actors/channels/confirmations.rs",
+            "actors/channels/volume_progress.rs",
+        ],
         &[
             snapshots::BACKUPS,
             volumes::POSTGRES,

@@ -26,8 +26,9 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::*;
+use crate::channels::ServedIngress;
 use crate::kit::ActorTree;
-use crate::plane_link::{OutputPipes, ServedIngress};
+use crate::plane_link::OutputPipes;
 use crate::secrets::SealedSecrets;
 use crate::services::Resolvers;
 use crate::withdrawal::Withdraw;

@@ -6,11 +6,11 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use mill_actors::backend::{Backend, DaemonInfo, DiskUse, Member};
+use mill_actors::backend::{Backend, DaemonInfo, DiskUse};
+use mill_actors::channels::{Confirmations, Member, VolumeProgress};
 use mill_actors::kit::{Actor, ActorContext, ActorInfo, ActorTree, Crash, Introspect};
 use mill_actors::monitor::{Observer, Records};
 use mill_actors::raft;
-use mill_actors::volumes::{Confirmations, VolumeProgress};
 use mill_api::daemon::{InitRequest, Initialized};
 use mill_api::doctor::{Check, Finding};
 use mill_api::join::{JoinCluster, JoinedCluster};

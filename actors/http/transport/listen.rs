@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use arc_swap::ArcSwap;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use mill_actors::backend::Member;
+use mill_actors::channels::Member;
 use mill_actors::rpc::GrpcStream;
 use mill_model::limits::{API_CONNECTIONS_MAX, API_CONNECTIONS_PER_SOURCE_MAX};
 use rustls::ServerConfig;

@@ -25,9 +25,9 @@ use super::slots::{BackupSlots, Slot};
 use super::snapshot::{FinishedCopy, LocalCopy};
 use super::{failed, storage, store_failed};
 use crate::backups::store::OpenStore;
+use crate::channels::BackupProgress;
 use crate::member::MemberContext;
 use crate::secrets::redactor_of;
-use crate::volumes::progress::BackupProgress;
 
 /// A backup may lack the changes of this many milliseconds before its time, while its last passes ran.
 const UNSAVED_MILLIS: u64 = 60_000;

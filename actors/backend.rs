@@ -1,9 +1,8 @@
 //! Defines the functions that the API needs from its node beyond the replicated state. They form one small trait, so
 //! that the API and the monitor depend on no process.
 
-mod member;
-
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -25,14 +24,12 @@ use mill_drivers::volumes::VolumeStatus;
 use mill_fsm::Command;
 use mill_model::isolation::RefusedAttempts;
 use mill_model::traffic::{IngressTraffic, RequestSpan};
-use mill_model::{AllocId, Bytes, Ipv4Net, Timestamp, VolumeId, Workload};
+use mill_model::{AllocId, Bytes, Ipv4Net, NodeName, Timestamp, VolumeId, Workload};
 use mill_views::LocalStatus;
 
-pub use member::{DaemonInfo, Member};
-
+use crate::channels::{Confirmations, VolumeProgress};
 use crate::kit::{ActorInfo, Introspect};
 use crate::mesh;
-use crate::volumes::{Confirmations, VolumeProgress};
 
 /// Returns a pull in the shape of the API.
 pub fn pulling(progress: &Progress) -> Pulling {
@@ -48,6 +45,20 @@ pub fn pulling(progress: &Progress) -> Pulling {
         layers: progress.layers.iter().map(layer).collect(),
         trouble: progress.trouble.clone(),
     }
+}
+
+/// This process and its machine.
+#[derive(Debug, Clone)]
+pub struct DaemonInfo {
+    /// Name that the node would get if it became a member now.
+    pub node: NodeName,
+    /// Version of the binary.
+    pub version: String,
+    pub since: Timestamp,
+    /// Directory in which the daemon keeps its data.
+    pub data_dir: PathBuf,
+    /// Reason why the node no longer belongs to a cluster. `None` if it never belonged to one, or still does.
+    pub was: Option<String>,
 }
 
 /// Disk use of the node.

@@ -32,10 +32,10 @@ pub struct VolumeTrouble {
 }
 
 #[derive(Debug)]
-pub(super) struct BackupProgress {
+pub(crate) struct BackupProgress {
     begun_at: Timestamp,
     phase: Mutex<BackupPhase>,
-    pub(super) bytes: Arc<AtomicU64>,
+    pub(crate) bytes: Arc<AtomicU64>,
 }
 
 impl VolumeProgress {
@@ -80,7 +80,7 @@ impl VolumeProgress {
         self.troubles().into_iter().filter(|(_, trouble)| trouble.failures >= STUCK_AFTER_FAILURES).collect()
     }
 
-    pub(super) fn begin_backup<'a>(
+    pub(crate) fn begin_backup<'a>(
         &self,
         volumes: impl Iterator<Item = &'a VolumeId>,
         begun_at: Timestamp,
@@ -94,7 +94,7 @@ impl VolumeProgress {
         progress
     }
 
-    pub(super) fn show_troubles(&self, volume: &VolumeId, troubles: &Arc<[VolumeTrouble]>) {
+    pub(crate) fn show_troubles(&self, volume: &VolumeId, troubles: &Arc<[VolumeTrouble]>) {
         live_entries(&self.troubles).insert(volume.clone(), Arc::downgrade(troubles));
     }
 
@@ -109,7 +109,7 @@ impl VolumeProgress {
 }
 
 impl BackupProgress {
-    pub(super) fn enter(&self, phase: BackupPhase) {
+    pub(crate) fn enter(&self, phase: BackupPhase) {
         *lock(&self.phase) = phase;
     }
 }

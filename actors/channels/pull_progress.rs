@@ -35,7 +35,7 @@ impl PullProgress {
     }
 
     /// A pull has begun. It is over when the sender is dropped.
-    pub(super) fn begin(&self, image: ImageRef) -> watch::Sender<Option<Progress>> {
+    pub(crate) fn begin(&self, image: ImageRef) -> watch::Sender<Option<Progress>> {
         let sender = watch::Sender::new(None);
         let mut watched = self.lock();
         watched.retain(|_, numbers| is_alive(numbers));

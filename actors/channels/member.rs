@@ -1,24 +1,9 @@
-//! Defines what the API knows of its process and of the node's membership.
+//! Defines the name and the certificate with which the node's API answers.
 
 use std::fmt;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 
-use mill_model::{NodeName, Timestamp};
-
-/// This process and its machine.
-#[derive(Debug, Clone)]
-pub struct DaemonInfo {
-    /// Name that the node would get if it became a member now.
-    pub node: NodeName,
-    /// Version of the binary.
-    pub version: String,
-    pub since: Timestamp,
-    /// Directory in which the daemon keeps its data.
-    pub data_dir: PathBuf,
-    /// Reason why the node no longer belongs to a cluster. `None` if it never belonged to one, or still does.
-    pub was: Option<String>,
-}
+use mill_model::NodeName;
 
 /// Membership of the node in its cluster.
 #[derive(Clone, PartialEq, Eq)]
