@@ -5,7 +5,6 @@
 //! Three folders are crates of their own, so that a change rebuilds less: `kit` below this crate, and `http` and `node` above
 //! it. Their names begin with this crate's, so the log filter `mill_actors=debug` covers them.
 
-pub mod account;
 pub mod agent;
 pub mod alloc;
 pub mod backend;
@@ -14,9 +13,9 @@ pub mod certificates;
 pub mod channels;
 pub mod clones;
 pub mod containerd;
+pub mod credentials;
 pub mod datapath;
 pub mod dispatch;
-pub mod dns_access;
 #[cfg(test)]
 mod examples;
 pub mod gossip;
@@ -25,7 +24,6 @@ pub mod introspect;
 pub mod jobs;
 pub mod keys;
 pub mod leader;
-pub mod logins;
 pub mod member;
 pub mod mesh;
 pub mod metrics;

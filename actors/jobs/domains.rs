@@ -23,7 +23,7 @@ use thiserror::Error;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
-use crate::dns_access::{DnsAccessError, dns_access};
+use crate::credentials::{DnsAccessError, dns_access};
 use crate::kit::{Job, JobError, JobResult};
 use crate::member::JobContext;
 use crate::raft::CommitError;

@@ -16,9 +16,9 @@ use mill_fsm::{Cluster, Command, ResealedValues};
 use mill_model::limits;
 use tracing::error;
 
+use crate::credentials::logins;
 use crate::keys::{Due, RenewalError, rotation};
 use crate::kit::{Job, JobError, JobResult};
-use crate::logins;
 use crate::member::{JobContext, MemberContext, newest_cluster_key};
 
 pub(super) struct KeyRotation(pub(super) JobContext);

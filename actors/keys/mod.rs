@@ -31,8 +31,8 @@ use strum::IntoStaticStr;
 use thiserror::Error;
 use tracing::warn;
 
+use crate::credentials::logins;
 use crate::kit::{Actor, ActorContext, Crash, Reply, TaskHandle, TaskPanicked, TimerHandle};
-use crate::logins;
 use crate::member::MemberContext;
 use certificate::Renewal;
 pub(crate) use rotation::{Due, rotation};

@@ -11,7 +11,7 @@ use mill_model::NodeId;
 use mill_model::cloud::SERVER_LABEL;
 use tokio::time::timeout;
 
-use crate::account::account;
+use crate::credentials::account;
 use crate::kit::{Job, JobError, JobResult};
 use crate::member::JobContext;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
-use mill_actors::dns_access::{DnsAccessError, dns_access};
+use mill_actors::credentials::{DnsAccessError, dns_access};
 use mill_api::domains::{self, DomainRequest, ManagedDomain};
 use mill_api::endpoint::EmptyAnswer;
 use mill_api::{ApiError, Code};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use http::Uri;
-use mill_actors::dns_access::dns_access;
+use mill_actors::credentials::dns_access;
 use mill_api::endpoint::EmptyAnswer;
 use mill_api::routes::{self, AddCertificate, DnsAccount, ExternalAccount, OwnCertificate, SetIssuer};
 use mill_api::{ApiError, Code};

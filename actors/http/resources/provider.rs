@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use mill_actors::account::account;
+use mill_actors::credentials::account;
 use mill_actors::raft::ProposeError;
 use mill_api::endpoint::EmptyAnswer;
 use mill_api::provider::{self, Provider, ProviderNode, ProviderRequest};

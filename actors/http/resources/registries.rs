@@ -1,7 +1,7 @@
 //! Adds, lists and removes the cluster's registry logins. A received password is sealed before it is written, and
 //! never given out again.
 
-use mill_actors::logins;
+use mill_actors::credentials::logins;
 use mill_api::endpoint::EmptyAnswer;
 use mill_api::registries::{self, RegistryInfo, SetRegistry};
 use mill_api::{ApiError, Code};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mill_actors::logins::label;
+use mill_actors::credentials::logins::label;
 use mill_api::registries::SetRegistry;
 use mill_api::{ClientError, Code};
 use mill_drivers::seal::Seal as _;

@@ -5,7 +5,7 @@ use mill_volume::{CloudOperation, ErrorKind, OperationError, OperationResult, Re
 use tracing::info;
 
 use super::failed;
-use crate::account::account;
+use crate::credentials::account;
 use crate::member::MemberContext;
 
 pub(super) async fn execute(node: &MemberContext, operation: CloudOperation) -> OperationResult {
