@@ -33,9 +33,9 @@ mod world;
 
 use std::sync::Arc;
 
-use mill_fsm::{DeployKind, Outcome};
+use mill_fsm::{DeployKind, Entry, Outcome, StepState};
 use mill_model::spec::defaults;
-use mill_model::{AllocStatus, Bytes, DeployId, Failure, Phase};
+use mill_model::{AllocStatus, Bytes, DeployId, Failure, Phase, ServiceSpec, Workload};
 
 use super::*;
 
