@@ -1,9 +1,12 @@
-//! The leader's side: what to do next, from what all agree on and the time.
+//! Decides the leader's next commands from the replicated state, the health of the nodes and the time.
 //!
-//! [`decide`] is asked after every change of the state and when its own `wake` comes. It keeps nothing: a new
-//! leader, or the same after a crash, decides from the same state the same way; what nodes said of images they say
-//! again to it. Its caller proposes the
-//! commands and asks again once they are applied; a command that is rejected meanwhile is decided anew.
+//! The leader calls [`decide`] with a [`LeaderInput`] after each change of the state, and at [`Decision::wake`]. It proposes the
+//! commands of the [`Decision`], and decides again once they are answered ([`DecisionTurn`]). `phases.rs` lists the steps of a
+//! decision, with the reasons for their order.
+//!
+//! # Why
+//! [`decide`] keeps no state of its own. A new or restarted leader therefore continues where the last one stopped, and a rejected
+//! command needs no recovery: the next decision starts from the state as it is.
 
 mod affinity;
 pub mod availability;
