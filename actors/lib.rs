@@ -1,9 +1,38 @@
-//! The actors of the daemon and the plane, one folder each.
+//! Runs the actors of the daemon and of the data plane.
 //!
-//! An actor's interface is its `Msg` and its address. Its decisions are in `src/`, and its I/O is in `src/drivers`.
+//! An actor connects a state machine from `src/` to the drivers: it passes messages and timers in, and executes the effects in
+//! tasks. Each actor has a folder, whose header says what the actor owns, when it fails and who restarts it.
 //!
-//! Three folders are crates of their own, so that a change rebuilds less: `kit` below this crate, and `http` and `node` above
-//! it. Their names begin with this crate's, so the log filter `mill_actors=debug` covers them.
+//! # Main types
+//! - [`raft::Raft`] replicates the cluster state. Other actors read it from [`raft::PublishedState`], and change it through
+//!   [`raft::LogClient`] or Raft's address.
+//! - [`leader::Leader`] runs on one node and makes the decisions. [`dispatch::Dispatch`] sends its orders to the nodes.
+//! - [`agent::Agent`] executes these orders, with one [`alloc::Alloc`] for each alloc.
+//! - [`plane::Plane`] is the root actor of the data plane's process, which [`plane_link::PlaneLink`] controls from the daemon.
+//! - [`member::MemberContext`] gives jobs and actors the node's identity, drivers and [`channels::Channels`].
+//!
+//! # Modules
+//! From the bottom up. A module imports only modules that are listed before it.
+//!
+//! | layer | modules |
+//! |---|---|
+//! | building blocks | `recipient`, `recorder`, `reconciler`, `introspect`, `secrets`, `credentials`, `clones` |
+//! | replication and shared state | `rpc`, `raft`, `channels`, `member` |
+//! | network | `gossip`, `mesh`, `datapath`, `plane`, `plane_link`, `services`, `withdrawal` |
+//! | keys and storage | `keys`, `certificates`, `images`, `backups`, `volumes` |
+//! | containers | `containerd`, `runtime_probe`, `metrics`, `alloc`, `agent` |
+//! | leader | `remote_agent`, `dispatch`, `leader` |
+//! | background work | `rehearsal`, `jobs`, `backend`, `monitor` |
+//!
+//! An actor may name the messages of its children and of other actors below it. It reaches its parent, or any actor above it,
+//! through a [`recipient::Recipient`] or a value in [`channels`].
+//!
+//! # What is elsewhere
+//! Decisions are in `src/control`, `src/alloc` and `src/volume`, where the simulation runs them. I/O is in `src/drivers`.
+//!
+//! Three folders are crates of their own, so that a change rebuilds less. `kit`, below this crate, has supervision, addresses and
+//! timers. Above it, `http` serves the API, and `node` has the daemon's root actor, which starts the others. The names of these
+//! crates begin with this one's, so the log filter `mill_actors=debug` covers them.
 
 pub mod agent;
 pub mod alloc;
