@@ -19,6 +19,7 @@ use mill_model::{ContainerSpec, NodeId, ProjectName, Timestamp, VolumeId, Worklo
 
 use crate::level::SLOT_ORDER;
 use crate::volume::Volume;
+use crate::volume_kind::Operation;
 use crate::{Alloc, Cluster, DataRefusal, Node, Rejected, StepState};
 
 /// The use of an anonymous volume.
@@ -130,7 +131,7 @@ impl Cluster {
         for (id, volume, owner) in self.anonymous_volumes(project) {
             let service = self.projects.get(project).and_then(|it| it.services.get(&owner.service));
             let named = service.into_iter().flat_map(|it| self.volumes_of(project, &it.spec.container));
-            let beside = named.filter(|(_, other)| other.node == volume.node && other.disk.is_none());
+            let beside = named.filter(|(_, other)| other.node == volume.node && other.backing().is_on_node());
             let group = groups.entry((&owner.service, owner.slot)).or_default();
             group.insert(id.name.clone());
             group.extend(beside.map(|(id, _)| id.name));
@@ -199,10 +200,9 @@ impl Cluster {
         {
             return Err(DataRefusal::Overtaken.into());
         }
-        let volume = self
-            .volumes
-            .get_mut(id)
-            .filter(|it| !it.is_deleted && it.directory.is_none() && it.disk.is_none());
+
+        let is_supported = self.supports(id, Operation::AssignToReplica);
+        let volume = self.volumes.get_mut(id).filter(|it| is_supported && !it.is_deleted);
         let volume = volume.ok_or_else(|| Rejected::NoSuchVolume(id.clone()))?;
         volume.owner = Some(VolumeOwner { service, slot, path, used_at: self.time });
         Ok(())

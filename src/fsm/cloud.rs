@@ -191,6 +191,29 @@ impl Cluster {
         format!("mill-{:.NAME_CHARS$}-{unique}", format!("{}-{}", id.project, id.name))
     }
 
+    /// Checks that a cloud volume can take new data, which goes onto its own disk. Other volumes pass.
+    ///
+    /// # Errors
+    /// No node has mounted the volume, or the config names it and it wasn't created yet.
+    pub fn check_cloud_mounted(&self, id: &VolumeId) -> Result<(), DataRefusal> {
+        let is_ready = match self.volumes.get(id) {
+            Some(volume) => volume.is_in_place(),
+            None => !self.is_declared_as_cloud(id),
+        };
+        if is_ready { Ok(()) } else { Err(DataRefusal::CloudNotMounted(id.clone())) }
+    }
+
+    /// Returns true if the config of the running deploy, or else the present one, has a cloud volume with this name.
+    fn is_declared_as_cloud(&self, id: &VolumeId) -> bool {
+        let declares = |spec: &ProjectSpec| {
+            spec.containers().flat_map(|it| it.cloud_volumes()).any(|mount| mount.name == id.name)
+        };
+        match self.active_deploy(&id.project) {
+            Some(deploy) => declares(&deploy.target),
+            None => self.projects.get(&id.project).is_some_and(|project| declares(&project.spec())),
+        }
+    }
+
     /// Checks that a project's volumes are of the kind that it names, and that new cloud volumes can be created.
     ///
     /// # Errors
@@ -198,7 +221,7 @@ impl Cluster {
     pub fn check_disks(&self, target: &ProjectSpec) -> Result<(), DataRefusal> {
         for (id, mount) in target.containers().flat_map(|container| mounted(&target.name, container)) {
             match self.volumes.get(&id).filter(|volume| !volume.is_deleted) {
-                Some(volume) if volume.disk.is_some() != mount.cloud => {
+                Some(volume) if volume.is_cloud() != mount.cloud => {
                     return Err(DataRefusal::OtherKind { volume: id, is_cloud: !mount.cloud });
                 }
                 None if mount.cloud && self.provider.is_none() => return Err(DataRefusal::NoProvider),

@@ -15,6 +15,7 @@ use crate::level::{BACKUP_HISTORY, DATA_ORIGINS, DELETIONS};
 use crate::secret::Secret;
 use crate::transfer::{Transfer, TransferKind};
 use crate::volume::Volume;
+use crate::volume_kind::Operation;
 use crate::{Cluster, Deploy, Rejected, StopReason};
 
 /// The latest deletion of a volume.
@@ -36,14 +37,12 @@ impl Deletion {
 }
 
 impl Cluster {
-    /// Returns true if a deletion of this volume would be recorded. A provider destroys a cloud volume, a directory keeps its
-    /// files anyway, and the volumes of a preview are meant to expire.
+    /// Returns true if a deletion of this volume would be recorded. The volumes of a preview are meant to expire.
     pub fn is_recoverable(&self, id: &VolumeId) -> bool {
         let preview = self.origins.get(&id.project).and_then(|origin| origin.preview.as_ref());
         let expires =
             preview.is_some_and(|it| it.expires_at.is_some() && !it.kept_volumes.contains(&id.name));
-        let is_local = self.volumes.get(id).is_some_and(|it| it.disk.is_none() && it.directory.is_none());
-        self.level >= DELETIONS && is_local && !expires
+        self.level >= DELETIONS && self.supports(id, Operation::Undelete) && !expires
     }
 
     /// Lists the times at which the values were set that a purge has hidden.

@@ -54,8 +54,7 @@ impl Cluster {
 
     /// Returns true for a directory that no config names any more.
     pub fn is_former_directory(&self, id: &VolumeId) -> bool {
-        self.volumes.get(id).is_some_and(|volume| volume.directory.is_some())
-            && self.directory_owner(id).is_none()
+        self.volumes.get(id).is_some_and(Volume::is_host_path) && self.directory_owner(id).is_none()
     }
 
     /// Returns the directories that a container uses on the node with this name. Each comes with a flag that is true if the

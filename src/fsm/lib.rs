@@ -59,6 +59,7 @@ pub mod transfer;
 pub mod trial;
 pub mod visibility;
 pub mod volume;
+pub mod volume_kind;
 pub mod zone;
 
 mod apply;

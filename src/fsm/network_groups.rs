@@ -43,7 +43,7 @@ impl Cluster {
                 .anonymous_volumes(project)
                 .filter(|(.., own)| members.iter().any(|it| it.name == own.service));
             for (id, volume) in named.chain(anonymous.map(|(id, volume, _)| (id.clone(), volume))) {
-                groups.entry((owner, volume.node, volume.disk.is_some())).or_default().insert(id.name);
+                groups.entry((owner, volume.node, volume.is_cloud())).or_default().insert(id.name);
             }
         }
         groups.into_values().collect()

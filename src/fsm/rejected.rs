@@ -11,6 +11,7 @@ use crate::deploy::StepState;
 use crate::invariants::InvariantViolation;
 use crate::quota::QuotaError;
 use crate::secret::SecretUser;
+use crate::volume_kind::{Operation, Refusal};
 
 /// A command that every node refuses alike.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -271,14 +272,21 @@ pub enum DataRefusal {
     NoStore,
     #[error("the cluster has no provider for cloud volumes")]
     NoProvider,
+    #[error("`{0}` is a cloud volume that no node has mounted")]
+    CloudNotMounted(VolumeId),
     #[error("the volume `{0}` still uses the cluster's provider")]
     ProviderUsed(VolumeId),
     #[error("the volume `{volume}` is {}, and its type can't be changed", if *is_cloud { "a cloud volume" } else { "on its node's own disk" })]
     OtherKind { volume: VolumeId, is_cloud: bool },
     #[error("`{0}` can't be the name of a bind mount's directory and of another volume")]
     NameTaken(VolumeId),
-    #[error("`{0}` is the directory of a bind mount, so it can't be moved or get a size")]
-    FixedDirectory(VolumeId),
+    #[error("`{volume}` can't {operation}")]
+    Unsupported {
+        volume: VolumeId,
+        operation: Operation,
+        #[source]
+        refusal: Refusal,
+    },
     #[error("`{0}` is a directory that the project doesn't mount now")]
     FormerDirectory(VolumeId),
     #[error("this cluster is a rehearsal, so it doesn't write to the backup store or use cloud volumes")]

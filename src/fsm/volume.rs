@@ -27,7 +27,7 @@ use crate::presence::Presence;
 use crate::project::Project;
 use crate::standby::Standby;
 
-/// A persistent volume.
+/// A persistent volume. [`crate::volume_kind`] derives its kind from the optional fields.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Volume {
     /// The node that has its data.

@@ -1,13 +1,16 @@
 //! Begins, shows and cancels transfers of volumes.
 
+use std::error::Error as _;
+
 use mill_api::transfers::{self, Transfer, TransferKind, TransferQuery, TransferRequest};
 use mill_api::{ApiError, Code};
+use mill_control::leader::DownNodes;
 use mill_control::leader::transfers::{
     VolumeGroup, choose_node, follower_veto, group_of, new_transfer, pass_over,
 };
-use mill_control::leader::{DownNodes, coming_spec};
 use mill_fsm::transfer::{self as stored, TransferKind as Kind, TransferStep};
 use mill_fsm::volume::Volume;
+use mill_fsm::volume_kind::Operation;
 use mill_fsm::{Cluster, DataCommand, DataRefusal, Rejected};
 use mill_model::backup::{SavedVolume, Snapshot};
 use mill_model::limits::{BUDGETED_VOLUME, SCRATCH_BYTES_MIN, TRANSFERS_MAX};
@@ -30,6 +33,7 @@ pub(crate) fn serve(router: &mut Router) {
     router.serve(transfers::BEGIN, begin).serve(transfers::GET, get).serve(transfers::CANCEL, cancel);
 }
 
+#[expect(clippy::too_many_lines, reason = "a table, in which each refusal stands once")]
 pub(crate) fn refused(refusal: &DataRefusal) -> ApiError {
     let (code, hint) = match refusal {
         DataRefusal::InTransfer(id) => {
@@ -42,6 +46,9 @@ pub(crate) fn refused(refusal: &DataRefusal) -> ApiError {
         DataRefusal::NoProvider => {
             (Code::Conflict, "as an admin, run `mill provider set digitalocean`, or `hetzner`".to_owned())
         }
+        DataRefusal::CloudNotMounted(_) => {
+            (Code::Conflict, "start its service, and try again when `mill why` names no volume".to_owned())
+        }
         DataRefusal::ProviderUsed(id) => (Code::Conflict, format!("run `mill volume delete {id}` first")),
         DataRefusal::OtherKind { volume, .. } => (
             Code::Conflict,
@@ -53,9 +60,7 @@ pub(crate) fn refused(refusal: &DataRefusal) -> ApiError {
             Code::Conflict,
             format!("choose another name, or delete the old one with `mill volume delete {id}`"),
         ),
-        DataRefusal::FixedDirectory(_) => {
-            (Code::Conflict, "copy the directory yourself, and set `place node` for its services".to_owned())
-        }
+        DataRefusal::Unsupported { volume, refusal, .. } => (Code::Conflict, refusal.remedy(volume)),
         DataRefusal::FormerDirectory(id) => (
             Code::Conflict,
             format!(
@@ -100,7 +105,11 @@ pub(crate) fn refused(refusal: &DataRefusal) -> ApiError {
             (Code::Conflict, "as an admin, run `mill backup store set LOCATION`".to_owned())
         }
     };
-    ApiError::new(code, refusal.to_string()).hint(hint)
+    let error = ApiError::new(code, refusal.to_string()).hint(hint);
+    match refusal.source() {
+        Some(cause) => error.because(cause.to_string()),
+        None => error,
+    }
 }
 
 async fn begin(call: Call, id: VolumeId, request: TransferRequest) -> Answer<Transfer> {
@@ -267,33 +276,26 @@ fn check_request(call: &Call, id: &VolumeId, request: &TransferRequest) -> Answe
         return Err(ApiError::new(Code::BadRequest, format!("a volume of {size} is too small"))
             .hint(format!("give it at least {least}")));
     }
-    if request.kind == TransferKind::Move
-        && call.cluster.volumes.get(id).is_some_and(|it| it.directory.is_some())
-    {
-        return Err(refused(&DataRefusal::FixedDirectory(id.clone())));
-    }
     if request.only_new && call.server.cluster().volumes.get(id).is_some_and(|volume| !volume.is_deleted) {
         return Err(ApiError::new(Code::Conflict, format!("the volume `{id}` exists"))
             .hint("it is unchanged; `mill volume import` replaces its files"));
     }
-    check_cloud(call, id, request)
+    check_kind(&call.cluster, id, request).map_err(|refusal| refused(&refusal))
 }
 
-/// A cloud volume takes new data only on its own disk.
-fn check_cloud(call: &Call, id: &VolumeId, request: &TransferRequest) -> Answer<()> {
-    let spec = coming_spec(&call.cluster, &id.project);
-    let mut mounts = spec.iter().flat_map(|spec| spec.containers()).flat_map(|it| it.cloud_volumes());
-    let known = call.cluster.volumes.get(id);
-    let is_cloud =
-        known.map_or_else(|| mounts.any(|mount| mount.name == id.name), |volume| volume.disk.is_some());
-    let (why, hint) = match request.kind {
-        _ if !is_cloud || request.kind == TransferKind::Verify => return Ok(()),
-        TransferKind::Move => ("it moves without a copy", "use `mill volume move` from this version of Mill"),
-        _ if request.size.is_some() => ("its size is set in its config", "leave the size out"),
-        _ if known.is_some_and(Volume::is_in_place) => return Ok(()),
-        _ => ("no node has mounted it", "start its service, and try again when `mill why` names no volume"),
+/// Refuses a request that the volume's kind doesn't support, before the backup store is read or secrets are restored.
+fn check_kind(cluster: &Cluster, id: &VolumeId, request: &TransferRequest) -> Result<(), DataRefusal> {
+    let operation = match request.kind {
+        TransferKind::Move => Operation::MoveByCopy,
+        TransferKind::Restore => Operation::Restore,
+        TransferKind::Import => Operation::Import,
+        TransferKind::Verify => return Ok(()),
     };
-    Err(ApiError::new(Code::Conflict, format!("`{id}` is a cloud volume")).because(why).hint(hint))
+    cluster.check_operation(id, operation)?;
+    if request.size.is_some() {
+        cluster.check_operation(id, Operation::Resize)?;
+    }
+    cluster.check_cloud_mounted(id)
 }
 
 /// The size that a volume has, else the one that its config gives it. `None` if there is neither volume nor config.

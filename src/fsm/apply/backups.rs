@@ -15,6 +15,7 @@ use crate::deploy::Deploy;
 use crate::level::{BACKUP_SETS, DATA_ORIGINS};
 use crate::rejected::{DataRefusal, Rejected};
 use crate::timeline::Notice;
+use crate::volume_kind::Operation;
 
 impl Cluster {
     /// Another store has none of the backups so far, so each is due. New credentials are tried at once, and the backups
@@ -76,6 +77,7 @@ impl Cluster {
         if self.rehearsal_in(&id.project).is_some() {
             return Err(DataRefusal::SealedCopy(id.project.clone()).into());
         }
+        self.check_operation(id, Operation::BackUp)?;
         if self.is_former_directory(id) {
             return Err(DataRefusal::FormerDirectory(id.clone()).into());
         }

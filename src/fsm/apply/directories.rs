@@ -6,7 +6,6 @@ use mill_model::{NodeName, ProjectName, ProjectSpec, VolumeId};
 use crate::cluster::Cluster;
 use crate::directory::access;
 use crate::rejected::{DataRefusal, Rejected};
-use crate::transfer::Transfer;
 use crate::volume::Volume;
 
 impl Cluster {
@@ -19,26 +18,12 @@ impl Cluster {
                 directories.chain(container.persistent_volumes().map(|it| (&it.name, false)))
             {
                 let id = VolumeId::new(&target.name, name);
-                if self.volumes.get(&id).is_some_and(|known| known.directory.is_some() != is_directory) {
+                if self.volumes.get(&id).is_some_and(|known| known.is_host_path() != is_directory) {
                     return Err(DataRefusal::NameTaken(id).into());
                 }
             }
         }
         Ok(())
-    }
-
-    pub(super) fn check_directory_transfer(
-        &self,
-        id: &VolumeId,
-        transfer: &Transfer,
-    ) -> Result<(), Rejected> {
-        if self.volumes.get(id).is_none_or(|volume| volume.directory.is_none()) {
-            return Ok(());
-        }
-        if transfer.from().is_some() || transfer.volumes.get(&id.name).is_some_and(Option::is_some) {
-            return Err(DataRefusal::FixedDirectory(id.clone()).into());
-        }
-        self.directory_owner(id).map(drop).ok_or_else(|| DataRefusal::FormerDirectory(id.clone()).into())
     }
 
     /// Gives each directory of a project's present config its record.

@@ -12,6 +12,7 @@ use crate::command::{ApplyResult, CommandOutput};
 use crate::level::{KEPT_DISPOSABLES, REPLACEMENTS};
 use crate::rejected::DataRefusal;
 use crate::transfer::{Leftover, LeftoverKind};
+use crate::volume_kind::Operation;
 
 impl Cluster {
     /// Returns true if a volume may be replaced by an empty one. An open deploy must agree, because it may withdraw that.
@@ -24,9 +25,8 @@ impl Cluster {
         }
         let present = project.spec();
         let coming = self.open_deploys(&id.project).map(|deploy| deploy.target.as_ref());
-        let is_local = volume.disk.is_none() && volume.directory.is_none() && !volume.is_deleted;
-        is_local
-            && self.mirror_of(id).is_none()
+        !volume.is_deleted
+            && self.supports(id, Operation::Discard)
             && [&present].into_iter().chain(coming).all(|spec| match &volume.owner {
                 Some(owner) => spec.service(&owner.service).is_some_and(|it| it.is_disposable(&owner.path)),
                 None => is_disposable(spec.services.iter(), &id.name),

@@ -20,6 +20,7 @@ use crate::presence::Presence;
 use crate::rejected::{DataRefusal, Rejected};
 use crate::transfer::{Leftover, LeftoverKind, Transfer, TransferState};
 use crate::volume::Volume;
+use crate::volume_kind::{Backing, Operation};
 
 impl Cluster {
     pub(super) fn run_mirror_command(&mut self, command: MirrorCommand) -> ApplyResult {
@@ -43,6 +44,7 @@ impl Cluster {
                 if self.is_growth_blocked(&id) {
                     return Err(DataRefusal::InTransfer(id).into());
                 }
+                self.check_operation(&id, Operation::Grow)?;
                 let volume = self.volumes.get_mut(&id).filter(|it| it.size.is_some_and(|old| old < size));
                 volume.ok_or(DataRefusal::Overtaken)?.size = Some(size);
             }
@@ -172,8 +174,11 @@ impl Cluster {
         }
         for id in mirror.volume_ids().chain(mirror.planned_ids()) {
             self.check_no_transfer(&id)?;
+            self.check_operation(&id, Operation::AddMirror)?;
+
+            // A directory must have become an image by now.
             let is_eligible = |it: &Volume| {
-                it.node == mirror.pair.primary && it.size.is_some() && it.disk.is_none() && !it.is_deleted
+                it.node == mirror.pair.primary && it.backing() == Backing::Image && !it.is_deleted
             };
             if !self.volumes.get(&id).is_some_and(is_eligible)
                 || self.mirror_of(&id).is_some_and(|other| other.id != mirror.id)

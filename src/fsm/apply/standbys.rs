@@ -10,6 +10,7 @@ use crate::rejected::{DataRefusal, Rejected};
 use crate::standby::{CommittedSync, Standby, StandbyStep};
 use crate::transfer::{Leftover, LeftoverKind, Transfer, TransferKind, TransferState};
 use crate::volume::Volume;
+use crate::volume_kind::Operation;
 
 impl Cluster {
     pub(super) fn advance_standby(&mut self, ids: &[VolumeId], step: StandbyStep) -> ApplyResult {
@@ -119,7 +120,7 @@ impl Cluster {
         let old = self.volumes.get(id)?;
         let standby = old.standby.clone().filter(|standby| Some(standby.stamp) != new.copied_at)?;
         // A copy can't change between a directory and an image.
-        if standby.node == new.node || old.size.is_some() != new.size.is_some() {
+        if standby.node == new.node || old.backing() != new.backing() {
             self.drop_standby(id);
             return None;
         }
@@ -143,12 +144,8 @@ impl Cluster {
         let mut stamps = vec![];
         for id in ids {
             self.check_no_transfer(id)?;
-            if self.mirror_of(id).is_some() {
-                return Err(DataRefusal::Overtaken.into());
-            }
-            let is_eligible = |it: &&Volume| {
-                !it.is_deleted && it.disk.is_none() && it.directory.is_none() && it.node != node
-            };
+            self.check_operation(id, Operation::AddStandby)?;
+            let is_eligible = |it: &&Volume| !it.is_deleted && it.node != node;
             stamps.push(self.volumes.get(id).filter(is_eligible).ok_or(DataRefusal::Overtaken)?.stamp());
         }
         let present = ids.iter().filter_map(|id| self.standby(id));

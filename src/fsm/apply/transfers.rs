@@ -11,6 +11,7 @@ use crate::presence::Presence;
 use crate::rejected::{DataRefusal, Rejected};
 use crate::transfer::{Leftover, LeftoverKind, Transfer, TransferKind, TransferState, TransferStep};
 use crate::volume::Volume;
+use crate::volume_kind::Operation;
 
 impl Cluster {
     pub(super) fn run_data_command(&mut self, command: DataCommand) -> ApplyResult {
@@ -62,6 +63,8 @@ impl Cluster {
 
     fn begin_transfer(&mut self, transfer: Transfer) -> ApplyResult {
         self.name_of(transfer.to)?;
+        self.check_kinds(&transfer)?;
+
         let transfer = Transfer {
             standby: self.standby_for(&transfer),
             is_switch: self.is_switch(&transfer)?,
@@ -83,7 +86,9 @@ impl Cluster {
         }
         for id in transfer.volume_ids().filter(|_| transfer.makes_copies()) {
             self.check_no_transfer(&id)?;
-            self.check_directory_transfer(&id, &transfer)?;
+            if self.is_former_directory(&id) {
+                return Err(DataRefusal::FormerDirectory(id).into());
+            }
             self.check_replaceable(&id, &transfer)?;
         }
         if transfer.is_switch {
@@ -91,6 +96,27 @@ impl Cluster {
         }
         self.transfers.insert(transfer.id, Transfer { state: TransferState::Copying, ..transfer });
         Ok(CommandOutput::Plain)
+    }
+
+    /// Checks that each volume of a transfer supports it.
+    fn check_kinds(&self, transfer: &Transfer) -> Result<(), DataRefusal> {
+        let operation = match transfer.kind {
+            TransferKind::Move { .. } => Operation::MoveByCopy,
+            TransferKind::Restore { .. } => Operation::Restore,
+            TransferKind::Import => Operation::Import,
+            TransferKind::Failover { .. } => Operation::FailOver,
+            TransferKind::Verify { .. } => return Ok(()),
+        };
+
+        for (id, size) in transfer.volume_ids().zip(transfer.volumes.values()) {
+            self.check_operation(&id, operation)?;
+
+            // A transfer repeats the size of a volume that has one, so only a first size is certainly a change.
+            if size.is_some() && self.backing(&id).is_some_and(|backing| !backing.has_size()) {
+                self.check_operation(&id, Operation::Resize)?;
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn check_no_transfer(&self, id: &VolumeId) -> Result<(), Rejected> {
@@ -106,7 +132,7 @@ impl Cluster {
             };
         };
         let is_there = self.nodes.contains_key(&known.node);
-        let may_move_locally = self.level >= LOCAL_MOVES && known.disk.is_none();
+        let may_move_locally = self.level >= LOCAL_MOVES;
         let is_in_place = match transfer.from() {
             Some(from) => is_there && known.node == from && (from != transfer.to || may_move_locally),
             None => transfer.is_failover() || !is_there || known.node == transfer.to,
@@ -118,7 +144,7 @@ impl Cluster {
             return Err(DataRefusal::OnlyStandby(id.clone()).into());
         }
         // A cloud volume gets its copy on its own disk.
-        let is_off_its_disk = known.disk.is_some() && (known.node != transfer.to || !known.is_in_place());
+        let is_off_its_disk = known.is_cloud() && (known.node != transfer.to || !known.is_in_place());
         if is_off_its_disk || known.is_deleted || known.stamp() == Some(transfer.id.stamp()) {
             return Err(DataRefusal::Overtaken.into());
         }
@@ -256,7 +282,7 @@ impl Cluster {
                 self.record_former_data(&id, &old, self.time.max(transfer.stamp()));
             }
             new.standby = self.standby_after(&id, &new);
-            new.size = if old.disk.is_some() { old.size } else { new.size };
+            new.size = if old.is_cloud() { old.size } else { new.size };
             if let Some(source) = old.directory.as_ref().filter(|_| old.node_name != new.node_name) {
                 self.follow_directory(&id.project, source, &old.node_name, &new.node_name);
             }

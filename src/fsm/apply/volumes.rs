@@ -14,6 +14,7 @@ use crate::presence::Presence;
 use crate::rejected::{DataRefusal, Rejected};
 use crate::transfer::TransferState;
 use crate::volume::{Volume, mounted};
+use crate::volume_kind::Operation;
 
 impl Cluster {
     /// Refuses a project whose volumes would have two writers, or that has more of them than are kept.
@@ -81,7 +82,7 @@ impl Cluster {
                 Some(known) if known.is_deleted || known.node != new.node => {
                     return Err(Rejected::VolumeElsewhere { volume: id, node: known.node_name.clone() });
                 }
-                Some(known) if known.disk.is_some() != mount.cloud => {
+                Some(known) if known.is_cloud() != mount.cloud => {
                     return Err(DataRefusal::OtherKind { volume: id, is_cloud: !mount.cloud }.into());
                 }
                 // It has its new size when its node says so.
@@ -149,6 +150,7 @@ impl Cluster {
     /// Gives up the data of a volume that no config names.
     pub(super) fn delete_volume(&mut self, id: &VolumeId) -> ApplyResult {
         self.known_volume(id)?;
+        self.check_operation(id, Operation::Delete)?;
         match self.volume_holder(id) {
             Some(by) => Err(Rejected::VolumeUsed { volume: id.clone(), by }),
             None => self.reset_volume(id),

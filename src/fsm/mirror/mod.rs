@@ -296,7 +296,7 @@ impl Cluster {
             let is_apart = |node| Some(node) != mirror.pair.secondary && self.nodes.contains_key(&node);
             !mirror.has(id)
                 && self.volumes.get(id).is_some_and(|it| {
-                    !it.is_deleted && it.directory.is_none() && !it.is_blank() && is_apart(it.node)
+                    !it.is_deleted && !it.is_host_path() && !it.is_blank() && is_apart(it.node)
                 })
                 && !(self.level >= MIRROR_CHANGES && self.is_only_for_spawned_tasks(id))
         })

@@ -9,6 +9,7 @@ use mill_model::{Bytes, NodeId, ProjectName, ProjectSpec, ServiceSpec, VolumeId,
 
 use crate::cluster::Cluster;
 use crate::level::MIRROR_CHANGES;
+use crate::volume_kind::Operation;
 
 /// Lists the named volumes that get a mirror when a config is deployed.
 pub fn mirrored_by(target: &ProjectSpec) -> Vec<VolumeId> {
@@ -61,8 +62,8 @@ impl Cluster {
             }
         }
         names.retain(|name| {
-            let volume = self.volumes.get(&VolumeId::new(project, name));
-            volume.is_some_and(|it| !it.is_deleted && it.disk.is_none() && it.directory.is_none())
+            let id = VolumeId::new(project, name);
+            self.volumes.get(&id).is_some_and(|it| !it.is_deleted) && self.supports(&id, Operation::AddMirror)
         });
         names
     }
