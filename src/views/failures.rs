@@ -1,5 +1,6 @@
 //! Suggests remedies for failures.
 
+use mill_fsm::volume_kind::Backing;
 use mill_fsm::{Cluster, Deploy, Obstacle, Step, StepReason};
 use mill_model::{AllocId, Failure, NodeName, ProjectName, VolumeId};
 use mill_scheduler::{NodeMismatch, NodeUnavailable, Unplaceable};
@@ -129,7 +130,7 @@ pub fn volume_hint(cluster: &Cluster, project: &ProjectName, unplaceable: &Unpla
     if let Some(salvage) = crate::mirrors::salvage_hint(cluster, &id).filter(|_| is_away) {
         return Some(salvage);
     }
-    let other = if cluster.volumes.get(&id).is_some_and(|volume| volume.directory.is_some()) {
+    let other = if cluster.backing(&id) == Some(Backing::HostPath) {
         format!(
             "copy the directory to a node yourself, run `mill volume reset {id}`, and deploy with `place node`"
         )

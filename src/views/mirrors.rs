@@ -10,6 +10,7 @@ use mill_control::leader::mirrors::{LACKS_DRBD, choose_secondary, choose_success
 use mill_control::leader::transfers::group_of;
 use mill_fsm::mirror::{Growth, GrowthPhase, Mirror, MirrorPhase, OldCopy};
 use mill_fsm::transfer::TransferState;
+use mill_fsm::volume_kind::Backing;
 use mill_fsm::zone::FAR;
 use mill_fsm::{Alloc, Cluster};
 use mill_model::limits::VOLUME_NEARLY_FULL_PERCENT;
@@ -257,7 +258,7 @@ fn reason_for_none(view: &View<'_>, id: &VolumeId) -> Option<String> {
     if let Some(trouble) = cluster.mirror_of(id).and_then(|mirror| mirror.primary_report.trouble.as_ref()) {
         return Some(trouble.clone());
     }
-    if volume.size.is_none()
+    if volume.backing() == Backing::Directory
         && let Some(TransferState::Failed { reason, .. }) =
             cluster.transfers.values().rfind(|it| it.has(id)).map(|it| &it.state)
     {

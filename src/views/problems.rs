@@ -55,7 +55,9 @@ fn of_down_node(cluster: &Cluster, node: &Node) -> Problem {
 
 /// Doesn't recommend the removal of a node that has data. The hint names no volume, because all projects see it.
 fn down_node_hint(cluster: &Cluster, node: NodeId, name: &NodeName) -> String {
-    let own = || cluster.volumes.values().filter(|it| it.node == node && it.disk.is_none() && !it.is_deleted);
+    let own = || {
+        cluster.volumes.values().filter(|it| it.node == node && it.backing().is_on_node() && !it.is_deleted)
+    };
     if own().any(|volume| volume.standby.as_ref().is_some_and(|standby| standby.synced.is_some())) {
         "start it again, or run `mill volume failover VOLUME` for the volumes that have a standby copy in `mill volume list`".to_owned()
     } else if cluster.mirrors.values().any(|mirror| mirror.pair.primary == node && mirror.has_usable_copy()) {

@@ -22,7 +22,7 @@ pub fn of(cluster: &Cluster, project: &ProjectName, here: &NodeName) -> Deployed
     let spec = cluster.last_spec(project);
     let workloads = || spec.iter().flat_map(ProjectSpec::workloads);
     let own = cluster.volumes.iter().filter(|(id, volume)| id.project == *project && !volume.is_deleted);
-    let named: Vec<_> = own.filter(|(_, it)| it.owner.is_none() && it.directory.is_none()).collect();
+    let named: Vec<_> = own.filter(|(_, it)| !it.is_anonymous() && !it.is_host_path()).collect();
     let elsewhere = named.iter().filter(|(_, volume)| volume.node_name != *here);
     let secrets = cluster.secrets().filter(|(id, _)| id.scope.project() == Some(project));
     let mut state = DeployedProject {
@@ -168,7 +168,7 @@ fn service(cluster: &Cluster, project: &ProjectName, container: &ContainerSpec) 
     let is_restored = |mount: &NodeMount| {
         let volume =
             mount.volume.as_ref().and_then(|name| cluster.volumes.get(&VolumeId::new(project, name)));
-        volume.is_some_and(|volume| volume.directory.is_none() && !volume.is_deleted)
+        volume.is_some_and(|volume| !volume.is_host_path() && !volume.is_deleted)
     };
     let mounts = container.options.mounts.iter().filter(|mount| !is_restored(mount));
     let secret_variables =

@@ -30,7 +30,7 @@ pub(crate) fn may_be_here(cluster: &Cluster, node: NodeId, volume: &Volume) -> b
     // Without a stamp only the node's name says whose data it is.
     let is_candidate = |name| volume.is_stamped || volume.node_name == name;
     cluster.level >= SHARED_VOLUMES
-        && volume.disk.is_none()
+        && volume.backing().is_on_node()
         && !cluster.nodes.contains_key(&volume.node)
         && cluster.nodes.get(&node).is_some_and(|here| is_candidate(here.facts.name.clone()))
 }

@@ -166,7 +166,7 @@ fn leftover_operations(context: &Context<'_>, leftover: &Leftover) -> Vec<Storag
     // The clock of the node that began the transfer may be ahead.
     let at = shared_time.unwrap_or(context.now).max(successor);
     // A directory's old files become a copy only when the new ones are installed.
-    let install = volume.directory.as_ref().map(|_| StorageOperation::Install(successor));
+    let install = volume.is_host_path().then_some(StorageOperation::Install(successor));
     install
         .into_iter()
         .chain([StorageOperation::KeepReplaced { stamp: leftover.stamp, at }, discard])

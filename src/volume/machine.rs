@@ -165,7 +165,7 @@ impl VolumeStateMachine {
         }
         if let Some(leftover) = due_leftover(context, &self.id) {
             due.insert(Activity::CleanUp(leftover.clone()));
-        } else if let Some(volume) = own.filter(|volume| volume.is_deleted && volume.disk.is_none())
+        } else if let Some(volume) = own.filter(|volume| volume.is_deleted && volume.backing().is_on_node())
             && cluster.volume_users(&self.id).next().is_none()
         {
             due.insert(Activity::Remove(volume.stamp()));

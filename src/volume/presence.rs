@@ -45,10 +45,10 @@ pub(crate) struct PresenceCheck {
 pub(crate) fn due_activity(context: &Context<'_>, id: &VolumeId, volume: &Volume) -> Option<Activity> {
     let cluster = context.cluster;
     let is_released = cluster.is_former_directory(id) && !volume.is_missing();
-    if cluster.level < PRESENCE || volume.is_deleted || volume.disk.is_some() || is_released {
+    if cluster.level < PRESENCE || volume.is_deleted || volume.is_cloud() || is_released {
         return None;
     }
-    if volume.presence == Presence::New && volume.directory.is_none() {
+    if volume.presence == Presence::New && !volume.is_host_path() {
         // The copy of an earlier volume of this name would be set aside.
         let is_due = cluster.volume_users(id).next().is_some()
             && !(volume.awaits_mirror && due_leftover(context, id).is_some());
@@ -60,7 +60,7 @@ pub(crate) fn due_activity(context: &Context<'_>, id: &VolumeId, volume: &Volume
 /// Returns the size that the state has given to a volume because it will be mirrored.
 fn size_for_mirror(context: &Context<'_>, id: &VolumeId) -> Option<Bytes> {
     let cluster = context.cluster;
-    let volume = cluster.volumes.get(id).filter(|volume| volume.size.is_some())?;
+    let volume = cluster.volumes.get(id).filter(|volume| volume.backing().has_size())?;
     if volume.awaits_mirror {
         return Some(MIRROR_SIZE_MIN);
     }

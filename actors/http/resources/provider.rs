@@ -13,6 +13,7 @@ use mill_drivers::cloud::{Account, CloudError, is_safe_endpoint};
 use mill_drivers::error_chain;
 use mill_fsm::cloud::{self as stored, CloudCommand, DiskStep};
 use mill_fsm::level::REMOTE_VOLUMES;
+use mill_fsm::volume_kind::Operation;
 use mill_fsm::{Cluster, Command, DataRefusal};
 use mill_model::limits::PATH_BYTES_MAX;
 use mill_model::{SecretBox, VolumeId};
@@ -156,12 +157,8 @@ fn release_command(
     request: &ReleaseRequest,
 ) -> Answer<Option<Command>> {
     let conflict = |message: String, hint: String| ApiError::new(Code::Conflict, message).hint(hint);
-    let (volume, disk) = cluster.disk(id).ok_or_else(|| {
-        conflict(
-            format!("`{id}` is on its node's own disk"),
-            format!("`mill volume move {id}` copies it to another node"),
-        )
-    })?;
+    cluster.check_operation(id, Operation::Reattach).map_err(|refusal| refused(&refusal))?;
+    let (volume, disk) = cluster.disk(id).ok_or_else(|| refused(&DataRefusal::Overtaken))?;
     if volume.is_deleted {
         return match request.force {
             true => Ok(Some(Command::ForgetVolume(id.clone()))),

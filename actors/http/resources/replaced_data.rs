@@ -13,6 +13,7 @@ use mill_control::leader::transfers::new_transfer;
 use mill_drivers::error_chain;
 use mill_drivers::volumes::{ReplacedCopy, VolumeError};
 use mill_fsm::transfer::{TransferKind, TransferStep};
+use mill_fsm::volume_kind::Operation;
 use mill_fsm::{Cluster, Command, DataCommand, Rejected};
 use mill_model::limits::VOLUME_REASON_CHARS_MAX;
 use mill_model::text::{cut, space};
@@ -20,6 +21,7 @@ use mill_model::{Bytes, NodeId, ProjectName, VolumeId};
 use mill_volume::new_copy;
 use tokio::time::timeout;
 
+use super::transfers::refused;
 use super::{backup_secrets, data_origins};
 use crate::caller::Caller;
 use crate::lookup;
@@ -181,6 +183,7 @@ fn has_secrets_to_restore(Call { server, caller, .. }: &Call, project: &ProjectN
 
 /// Returns one of this node's copies, if its volume can be reverted to it.
 async fn copy_here(call: &Call, id: &VolumeId, to: u64) -> Answer<ReplacedCopy> {
+    call.server.cluster().check_operation(id, Operation::Revert).map_err(|refusal| refused(&refusal))?;
     require_volume_here(&call.server, id, own_node(&call.server)?).await?;
     copies(call, id).await?.into_iter().find(|copy| copy.replaced_at.0 == to).ok_or_else(|| unknown(id, to))
 }
@@ -283,7 +286,10 @@ fn own_node(server: &Server) -> Answer<NodeId> {
 async fn copies(Call { server, caller, .. }: &Call, id: &VolumeId) -> Answer<Vec<ReplacedCopy>> {
     let here = own_node(server)?;
     let is_being_deleted = |cluster: &Cluster| {
-        cluster.volumes.get(id).is_some_and(|it| it.is_deleted && it.node == here && it.disk.is_none())
+        cluster
+            .volumes
+            .get(id)
+            .is_some_and(|it| it.is_deleted && it.node == here && it.backing().is_on_node())
     };
     let is_settled = |cluster: &Arc<Cluster>| {
         !is_being_deleted(cluster)

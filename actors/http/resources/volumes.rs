@@ -7,6 +7,7 @@ use mill_actors::monitor::volumes::{diverged, measure, node_name, show_running, 
 use mill_api::volumes::{self, Volume};
 use mill_api::{ApiError, Code};
 use mill_control::leader::transfers::due_moves;
+use mill_fsm::volume_kind::Operation;
 use mill_fsm::{Cluster, Command, Rejected};
 use mill_model::VolumeId;
 use mill_views::View;
@@ -15,6 +16,7 @@ use crate::caller::Caller;
 use crate::refusal::rejected_write;
 use crate::resources::deploys::node_data;
 use crate::resources::replaced_budget;
+use crate::resources::transfers::refused;
 use crate::router::{Answer, Call, Router};
 use crate::server::Server;
 
@@ -126,13 +128,17 @@ async fn reset(call: Call, id: VolumeId) -> Answer<Volume> {
         told.missing |= node_data::is_missing(&call.server, &call.cluster, &id, volume).await;
     }
     let node = &told.node;
-    if let Some(directory) = &told.directory
-        && !told.node_removed
-        && !told.missing
-    {
-        return Err(ApiError::new(Code::Conflict, format!("`{id}` is the directory {directory} of {node}"))
-            .because("Mill doesn't delete the files of a bind mount")
-            .hint("stop its services, and empty the directory yourself"));
+    // If the files are gone already, a reset only accepts their loss.
+    if !told.node_removed && !told.missing {
+        call.cluster.check_operation(&id, Operation::Empty).map_err(|refusal| {
+            let error = refused(&refusal);
+            match &told.directory {
+                Some(directory) => {
+                    ApiError { message: format!("`{id}` is the directory {directory} of {node}"), ..error }
+                }
+                None => error,
+            }
+        })?;
     }
     if call.cluster.volumes.get(&id).is_some_and(|volume| call.server.down().contains(&volume.node)) {
         return Err(ApiError::new(Code::Conflict, format!("the volume `{id}` is on {node}, which is down"))

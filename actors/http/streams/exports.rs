@@ -12,10 +12,12 @@ use mill_api::{ApiError, Code};
 use mill_drivers::error_chain;
 use mill_drivers::tree::Walk;
 use mill_fsm::Command;
+use mill_fsm::volume_kind::Operation;
 use mill_model::VolumeId;
 
 use super::archives::{finish, send, while_allowed};
 use super::exec::accept;
+use crate::resources::transfers::refused;
 use crate::router::{Answer, Call, Router};
 
 /// The name of the archive's top directory.
@@ -27,11 +29,15 @@ pub(crate) fn serve(router: &mut Router) {
 
 async fn export(Call { server, caller, cluster, head }: Call, id: VolumeId) -> Answer<Response> {
     let request = Request::from_parts(head, axum::body::Body::empty());
-    let volume =
-        cluster.volumes.get(&id).filter(|it| !it.is_deleted && it.directory.is_none()).ok_or_else(|| {
-            ApiError::new(Code::NotFound, format!("there is no volume `{id}`"))
-                .hint("`mill volume list` lists them")
-        })?;
+    let volume = cluster.volumes.get(&id).filter(|it| !it.is_deleted).ok_or_else(|| {
+        ApiError::new(Code::NotFound, format!("there is no volume `{id}`"))
+            .hint("`mill volume list` lists them")
+    })?;
+    // Released clients get the same code as for an unknown volume.
+    cluster
+        .check_operation(&id, Operation::Export)
+        .map_err(|refusal| ApiError { code: Code::NotFound, ..refused(&refusal) })?;
+
     // The node that has passed the request on knows that the containers have ended. This one may hear of it later.
     let is_in_use = cluster.runs(&id.project)
         || cluster.transfer_of(&id).is_some()

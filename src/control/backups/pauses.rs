@@ -5,6 +5,7 @@ use std::time::Duration;
 use mill_fsm::Cluster;
 use mill_fsm::backup::{BackupPause, SavedBackup};
 use mill_fsm::volume::Volume;
+use mill_fsm::volume_kind::Backing;
 use mill_model::VolumeId;
 
 /// A longer pause is reported. Clients of a database notice it as slow requests or as timeouts.
@@ -39,19 +40,20 @@ pub fn pause_remedy(cluster: &Cluster, copied: Option<&VolumeId>) -> String {
         return "the disk was slow to take the pending writes, so schedule the backup for a quieter time"
             .to_owned();
     };
-    match cluster.volumes.get(id) {
-        Some(volume) if volume.directory.is_some() => {
+    let Some(volume) = cluster.volumes.get(id) else { return DUMP.to_owned() };
+    match volume.backing() {
+        Backing::HostPath => {
             format!("keep the files in a volume with a size, which is saved from a snapshot, or {DUMP}")
         }
-        Some(volume) if volume.disk.is_none() && volume.size.is_none() => format!(
+        Backing::Directory => format!(
             "a volume with a size is saved from a snapshot instead: `mill volume move {id} {} --size SIZE`",
             volume.node_name
         ),
-        Some(volume) if volume.disk.is_none() => format!(
+        Backing::Image => format!(
             "{} couldn't take a snapshot: install the kernel module dm-snapshot if it is missing, free some disk space, and restart the volume's services",
             volume.node_name
         ),
-        _ => DUMP.to_owned(),
+        Backing::Cloud => DUMP.to_owned(),
     }
 }
 

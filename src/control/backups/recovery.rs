@@ -19,7 +19,7 @@ const CONCURRENT_RESTORES_MAX: usize = 4;
 /// Makes a restored cluster wait for all volumes that were on its nodes' own disks.
 pub fn begin(cluster: &mut Cluster, as_of: Option<Timestamp>) {
     let lost = cluster.volumes.iter().filter(|(id, volume)| {
-        volume.disk.is_none() && needs_backup(volume) && !cluster.is_former_directory(id)
+        volume.backing().is_on_node() && needs_backup(volume) && !cluster.is_former_directory(id)
     });
     let pending = lost.map(|(id, _)| id.clone()).collect();
     cluster.recovery = VolumeRecovery { pending, as_of, awaits_store: true, ..VolumeRecovery::default() };

@@ -58,7 +58,7 @@ pub(super) fn is_configured(cluster: &Cluster, id: &VolumeId, volume: &Volume) -
     let Some(project) = cluster.projects.get(&id.project) else { return false };
     let services = project.services.values().map(|service| &service.spec.container);
     let containers = services.chain(project.tasks.values().map(|task| &task.spec.container));
-    volume.directory.is_some()
+    volume.is_host_path()
         || volume.owner.as_ref().is_some_and(|owner| project.services.contains_key(&owner.service))
         || containers.flat_map(ContainerSpec::persistent_volumes).any(|mount| mount.name == id.name)
 }

@@ -12,6 +12,7 @@ mod zones;
 use std::collections::{BTreeMap, BTreeSet};
 
 use mill_fsm::mirror::mirrored_by;
+use mill_fsm::volume_kind::Backing;
 use mill_fsm::{Cluster, Step};
 use mill_model::names::VolumeName;
 use mill_model::spec::companions;
@@ -298,8 +299,9 @@ impl<'a> Layout<'a> {
         let mut request = Request::for_service(project, spec, site);
         request.resources = needs.iter().map(|(_, it)| it.resources).fold(request.resources, Resources::plus);
         let mounts = self.with_sidecars(project, spec).flat_map(|it| it.container.persistent_volumes());
-        let disk =
-            mounts.map(|it| VolumeId::new(project, &it.name)).find(|id| self.cluster.disk(id).is_some());
+        let disk = mounts
+            .map(|it| VolumeId::new(project, &it.name))
+            .find(|id| self.cluster.backing(id) == Some(Backing::Cloud));
         let disks = disk.map(|id| group_of(self.cluster, &id)).unwrap_or_default();
         let mut candidates = CandidateNodes::new(views, request, elsewhere.iter().copied())
             .without(views, |node| disks::veto(self.cluster, (project, &disks), node))

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use mill_fsm::standby::{Standby, StandbyStep};
+use mill_fsm::volume_kind::Operation;
 use mill_fsm::{Cluster, DataCommand};
 use mill_model::{NodeId, NodeName, ProjectName, ServiceSpec, VolumeId};
 
@@ -38,10 +39,11 @@ pub fn requests(cluster: &Cluster) -> Vec<StandbyRequest<'_>> {
     for (project, known) in &cluster.projects {
         for policy in known.services.values().flat_map(|service| &service.spec.standbys) {
             let id = VolumeId::new(project, &policy.volume);
-            let Some(volume) = cluster.volumes.get(&id).filter(|it| !it.is_deleted && it.disk.is_none())
-            else {
+            let Some(volume) = cluster.volumes.get(&id).filter(|it| !it.is_deleted) else { continue };
+            if !cluster.supports(&id, Operation::AddStandby) {
                 continue;
-            };
+            }
+
             let volumes = group_of(cluster, &id);
             if ids_of((project, &volumes)).any(|id| cluster.mirror_of(&id).is_some()) {
                 continue;

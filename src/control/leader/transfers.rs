@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use mill_fsm::cloud::DiskStep;
 use mill_fsm::level::TRANSFERS;
 use mill_fsm::transfer::{Transfer, TransferKind, TransferState, TransferStep};
+use mill_fsm::volume_kind::Operation;
 use mill_fsm::{Cluster, DataCommand};
 use mill_model::limits::{DRAIN_MOVES_MAX, TRANSFERS_MAX, VOLUME_REASON_CHARS_MAX};
 use mill_model::names::VolumeName;
@@ -42,8 +43,9 @@ pub struct DueMove {
 pub fn group_of(cluster: &Cluster, volume: &VolumeId) -> VolumeGroup {
     let home = cluster.volumes.get(volume).map(|known| known.node);
     let size = |name: VolumeName| {
-        let known = cluster.volumes.get(&VolumeId::new(&volume.project, &name))?;
-        let is_movable = known.directory.is_none() || name == volume.name;
+        let id = VolumeId::new(&volume.project, &name);
+        let known = cluster.volumes.get(&id)?;
+        let is_movable = cluster.supports(&id, Operation::Move) || name == volume.name;
         (Some(known.node) == home && !known.is_deleted && is_movable).then_some((name, known.size))
     };
     cluster.tied_volumes(volume).into_iter().filter_map(size).collect()
@@ -172,11 +174,9 @@ pub fn due_moves(cluster: &Cluster, down: &DownNodes, now: Timestamp, timings: &
     let is_drained =
         |node: NodeId| !down.contains(&node) && cluster.nodes.get(&node).is_some_and(|it| it.drains);
     let (mut due, mut seen) = (vec![], BTreeSet::new());
-    for (id, volume) in cluster
-        .volumes
-        .iter()
-        .filter(|(_, volume)| is_drained(volume.node) && !volume.is_deleted && volume.directory.is_none())
-    {
+    for (id, volume) in cluster.volumes.iter().filter(|(id, volume)| {
+        is_drained(volume.node) && !volume.is_deleted && cluster.supports(id, Operation::Move)
+    }) {
         let stays = !drains_volumes(cluster, volume.node) && switch_target(cluster, down, id).is_none();
         if stays || seen.contains(id) {
             continue;
@@ -322,7 +322,7 @@ fn begin_move(facts: &LeaderInput<'_>, idle: &DownNodes, decision: &mut Decision
     let due = due_moves(cluster, idle, facts.now, facts.timings).into_iter();
     for (to, due) in due.filter_map(|due| Some((due.to.clone().ok()?, due))) {
         let ids: Vec<VolumeId> = ids_of((&due.project, &due.volumes)).collect();
-        if ids.iter().any(|id| cluster.disk(id).is_some()) {
+        if ids.iter().any(|id| cluster.supports(id, Operation::Reattach)) {
             if ids.iter().flat_map(|id| cluster.volume_users(id)).any(|(user, _)| user.is_task) {
                 continue;
             }

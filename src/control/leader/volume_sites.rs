@@ -174,7 +174,7 @@ impl<'a> VolumeSites<'a> {
             .cluster
             .volumes
             .iter()
-            .filter(|(_, volume)| !volume.is_deleted && volume.disk.is_none())
+            .filter(|(_, volume)| !volume.is_deleted && volume.backing().is_on_node())
             .map(|(id, volume)| (id, volume.node));
         let all = existing.chain(self.new.iter().map(|(id, node)| (id, *node)));
         let homes: BTreeSet<NodeId> =

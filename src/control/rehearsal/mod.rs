@@ -178,7 +178,7 @@ fn volumes(
             backup: backup.id.clone(),
             saved_at: backup.at,
             bytes: backup.bytes,
-            size: volume.size.filter(|_| volume.disk.is_none()),
+            size: if volume.is_cloud() { None } else { volume.size },
             node: volume.node,
             origin: DataOrigin { owner: volume.owner.clone(), ..DataOrigin::default() },
         });

@@ -10,6 +10,7 @@ use mill_fsm::mirror::MirrorCommand;
 use mill_fsm::presence::Presence;
 use mill_fsm::transfer::{TransferKind, TransferState};
 use mill_fsm::volume::Volume;
+use mill_fsm::volume_kind::Backing;
 use mill_fsm::{Command, DataCommand};
 use mill_model::limits::{MIRROR_GROWS_AT_PERCENT, MIRROR_SIZE_MIN};
 use mill_model::mirror::{automatic_size, grown_size};
@@ -85,7 +86,7 @@ impl Sizing {
         let cluster = context.cluster;
         let mut sizes = VolumeGroup::new();
         for id in self.volumes(context) {
-            if cluster.volumes.get(&id)?.size.is_none() {
+            if cluster.backing(&id)? == Backing::Directory {
                 let used = uses.iter().find(|it| it.volume == id)?.used;
                 sizes.insert(id.name, Some(automatic_size(used)));
             }

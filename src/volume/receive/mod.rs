@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use mill_fsm::transfer::{Transfer, TransferKind, TransferState, TransferStep};
 use mill_fsm::volume::Volume;
+use mill_fsm::volume_kind::Backing;
 use mill_fsm::{Cluster, DataCommand};
 use mill_model::limits::VOLUME_REASON_CHARS_MAX;
 use mill_model::text::cut;
@@ -99,7 +100,7 @@ impl Receiver {
     fn can_be_denser(&self, context: &Context<'_>, id: &VolumeId) -> bool {
         let transfer = context.cluster.transfers.get(&self.copies.id);
         let has_size = transfer.is_some_and(|it| it.volumes.get(&id.name).is_some_and(Option::is_some));
-        has_size && !self.copies.dense.contains(id) && context.cluster.disk(id).is_none()
+        has_size && !self.copies.dense.contains(id) && context.cluster.backing(id) != Some(Backing::Cloud)
     }
 }
 

@@ -141,7 +141,7 @@ impl World {
             {
                 transfer(group_of(cluster, &id), to, TransferKind::Failover { from: volume.node })
             }
-            0..35 if volume.disk.is_some() => {
+            0..35 if volume.is_cloud() => {
                 let (group, to) = next_node(cluster, &[].into(), &id, Some(node));
                 let is_away = self.down_since(volume.node).is_some();
                 cluster.disk_step(

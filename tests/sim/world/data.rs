@@ -204,7 +204,7 @@ impl World {
             let Some(volume) = cluster.volumes.get(&id) else { continue };
             if volume.stamp() != stamp {
                 self.follow_transfer(cluster, (id, stamp), volume);
-            } else if volume.node != node && volume.disk.is_some() {
+            } else if volume.node != node && volume.is_cloud() {
                 self.tally.cloud_moves += 1;
                 self.judge_handover(&id, node)?;
             } else if volume.node != node && cluster.mirror_of(&id).is_some() {

@@ -75,18 +75,19 @@ fn earlier_name(cluster: &Cluster, target: &ProjectSpec, other: &ProjectName) ->
         warnings.push(Warning::new(WarningCode::OtherProjectsData, message, hint));
     }
     let is_left = |(id, volume): &(&VolumeId, &Volume)| {
-        let is_local = !volume.is_deleted && volume.directory.is_none();
+        // The new project mounts the same host paths.
+        let stays_behind = !volume.is_deleted && !volume.is_host_path();
         // No service of the new project gets a copy of an anonymous volume.
-        is_local
+        stays_behind
             && id.project == *other
-            && (volume.owner.is_some() || !exists(cluster, &VolumeId::new(&target.name, &id.name)))
+            && (volume.is_anonymous() || !exists(cluster, &VolumeId::new(&target.name, &id.name)))
     };
     let left: Vec<_> = cluster.volumes.iter().filter(is_left).collect();
     if !left.is_empty() {
         let names: Vec<String> = left.iter().map(|(id, _)| id.to_string()).collect();
         let message = format!("{intro}; {} starts without the data of {}", target.name, names.join(", "));
         let mut hint = format!("if the project was renamed, {stop}{}", how_to_copy(other, &target.name));
-        if left.iter().any(|(_, volume)| volume.owner.is_some()) {
+        if left.iter().any(|(_, volume)| volume.is_anonymous()) {
             hint.push_str(
                 ". For an anonymous volume, first mount a named one at its path, and restore into that",
             );

@@ -176,7 +176,7 @@ async fn volumes(page: &mut Exposition, cluster: &Cluster, here: &NodeName, back
     let own = join_all(own.map(|(id, volume)| async move {
         let recorded = VolumeStatus { size: volume.size, ..VolumeStatus::default() };
         let status = backend.volume_status(id).await.unwrap_or(recorded);
-        (id, VolumeStatus { size: if volume.disk.is_some() { volume.size } else { status.size }, ..status })
+        (id, VolumeStatus { size: if volume.is_cloud() { volume.size } else { status.size }, ..status })
     }))
     .await;
     let mut gauge = |name, help, value: fn(&VolumeStatus) -> Option<Bytes>| {

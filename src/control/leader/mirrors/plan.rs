@@ -8,6 +8,7 @@ use mill_fsm::level::MIRROR_CHANGES;
 use mill_fsm::mirror::{Mirror, MirrorCommand, MirrorPhase, MirrorPlan};
 use mill_fsm::presence::Presence;
 use mill_fsm::volume::Volume;
+use mill_fsm::volume_kind::Backing;
 use mill_model::mirror::MirrorKey;
 use mill_model::names::VolumeName;
 use mill_model::{NodeId, ProjectName, ServiceSpec, VolumeId};
@@ -100,7 +101,7 @@ impl<'a> Planner<'a> {
             // The node finishes a transfer before it forgets the leftover of that.
             let is_settled = !cluster.leftovers.iter().any(|it| it.volume == **id && it.node == volume.node);
             (volume.awaits_mirror || needed.is_some_and(|names| names.contains(&id.name)))
-                && volume.size.is_some()
+                && volume.backing() == Backing::Image
                 && volume.presence == Presence::Present
                 && is_settled
                 && cluster.mirror_of(id).is_none()
