@@ -13,7 +13,7 @@ pub(crate) async fn require_data(
     cluster: &Cluster,
     id: &VolumeId,
 ) -> Result<(), VolumeError> {
-    let Some(volume) = cluster.volumes.get(id).filter(|it| it.disk.is_none()) else { return Ok(()) };
+    let Some(volume) = cluster.volumes.get(id).filter(|it| it.backing().is_on_node()) else { return Ok(()) };
     if volume.is_missing() {
         return Err(VolumeError::Missing);
     }

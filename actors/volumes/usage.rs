@@ -19,7 +19,7 @@ pub(super) async fn watch(node: Arc<MemberContext>, id: VolumeId) {
     while measured.changed().await.is_ok() {
         let cluster = node.cluster();
         let here = node.identity.node;
-        let has_image = cluster.volumes.get(&id).is_some_and(|it| it.node == here && it.size.is_some())
+        let has_image = cluster.volumes.get(&id).is_some_and(|it| it.node == here && it.backing().has_size())
             || cluster.mirror_of(&id).is_some_and(|mirror| mirror.pair.has(here));
         if !has_image {
             continue;
