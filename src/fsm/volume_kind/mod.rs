@@ -13,6 +13,8 @@
 //!   also gets the standby copy or the mirror of a volume that needs the same node.
 //! - **The state machine replays old entries through `allows`.** Changing an answer that it uses needs a new [`crate::level`].
 
+#[cfg(test)]
+mod manual;
 mod refusal;
 mod rules;
 
