@@ -373,6 +373,9 @@ const PLACEMENT_RULES: u32 = 29;
 /// The first level at which one entry drains several nodes.
 const JOINT_DRAINS: u32 = 29;
 
+/// The first level at which a restore doesn't create a volume on a node's disk if the config declares it as a cloud volume.
+pub(crate) const CHECKED_CLOUD_RESTORES: u32 = 29;
+
 /// Levels before this one have no cluster any more: what they know isn't told apart from it.
 const OLDEST: u32 = 2;
 

@@ -6,7 +6,7 @@ use crate::alloc::{Alloc, StopReason};
 use crate::cluster::Cluster;
 use crate::command::{ApplyResult, CommandOutput, DataCommand};
 use crate::invariants::ChangedState;
-use crate::level::{LOCAL_MOVES, MIRROR_CHANGES, PRESENCE};
+use crate::level::{CHECKED_CLOUD_RESTORES, LOCAL_MOVES, MIRROR_CHANGES, PRESENCE};
 use crate::presence::Presence;
 use crate::rejected::{DataRefusal, Rejected};
 use crate::transfer::{Leftover, LeftoverKind, Transfer, TransferKind, TransferState, TransferStep};
@@ -110,6 +110,11 @@ impl Cluster {
 
         for (id, size) in transfer.volume_ids().zip(transfer.volumes.values()) {
             self.check_operation(&id, operation)?;
+            // The copy would become a volume that its service can't mount. A revert may still bring back the volume that had the
+            // name before, and is an import.
+            if operation == Operation::Restore && self.level >= CHECKED_CLOUD_RESTORES {
+                self.check_cloud_mounted(&id)?;
+            }
 
             // A transfer repeats the size of a volume that has one, so only a first size is certainly a change.
             if size.is_some() && self.backing(&id).is_some_and(|backing| !backing.has_size()) {

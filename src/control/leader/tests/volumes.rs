@@ -1,11 +1,14 @@
 //! Tests the placement of services that share volumes, and the handover of a volume to another service.
 
-use mill_fsm::cloud::{CloudCommand, Provider};
-use mill_model::ServiceSpec;
+use mill_fsm::cloud::{CloudCommand, DiskStep, Provider};
+use mill_fsm::transfer::TransferKind;
+use mill_fsm::{DataCommand, DataRefusal};
 use mill_model::cloud::{ProviderName, Server};
 use mill_model::spec::{Place, UpdateOrder, VolumeKind, VolumeMount};
+use mill_model::{ServiceSpec, VolumeId};
 
 use super::*;
+use crate::leader::transfers::new_transfer;
 
 /// The third node has the label `disk=ssd`.
 pub(super) fn three_nodes() -> World {
@@ -58,8 +61,8 @@ fn first_sharer_goes_where_a_later_one_may_run() {
     assert_eq!(deploy(&mut three_nodes(), vec![mounting("a", &["x"], true), late]), vec![[(3, 1)].into(); 2]);
 }
 
-#[test]
-fn server_gets_no_more_cloud_volumes_than_its_provider_attaches() {
+/// Two nodes that are servers of a provider.
+fn two_servers() -> World {
     let mut world = World::new();
     world.join(2, 1024, &[]);
     let servers = [1, 2].map(|id| (NodeId(id), Server { id, region: "near".to_owned() })).into();
@@ -71,14 +74,47 @@ fn server_gets_no_more_cloud_volumes_than_its_provider_attaches() {
         servers,
     };
     world.apply(CloudCommand::SetProvider(Some(provider)).into()).unwrap();
+    world
+}
+
+fn mounting_cloud(name: &str, volumes: &[&str]) -> ServiceSpec {
+    let mut spec = mounting(name, volumes, false);
+    for mount in &mut spec.container.volumes {
+        mount.cloud = true;
+        mount.kind = VolumeKind::Persistent { size: Some(Bytes(1 << 30)) };
+    }
+    spec
+}
+
+#[test]
+fn restore_does_not_create_a_declared_cloud_volume_on_a_node_disk() {
+    let mut world = two_servers();
+    world.begin(&project("shop", vec![mounting_cloud("a", &["data", "wal"])], vec![]), DeployKind::Deploy);
+    while world.decide() {}
+    let [data, wal]: [VolumeId; 2] = ["shop/data", "shop/wal"].map(|id| id.parse().unwrap());
+    let size = Bytes(1 << 30);
+    world.apply(world.cluster.disk_step([data.clone()], DiskStep::Mounted(size))).unwrap();
+    // The state after a reset, once the provider has destroyed the volume.
+    world.cluster.volumes.remove(&wal);
+
+    let restore = |world: &mut World, ids: &[&VolumeId]| {
+        let volumes = ids.iter().map(|id| (id.name.clone(), Some(size))).collect();
+        let id = world.cluster.next_transfer(world.now);
+        let node = world.cluster.volumes[&data].node;
+        let kind = TransferKind::Restore { backup: "ab".to_owned() };
+        let transfer = new_transfer(id, (data.project.clone(), volumes), node, kind);
+        world.apply(DataCommand::BeginTransfer(transfer).into()).map(drop)
+    };
+    assert_eq!(restore(&mut world, &[&data, &wal]), Err(DataRefusal::CloudNotMounted(wal.clone()).into()));
+    assert_eq!(restore(&mut world, &[&data]), Ok(()));
+}
+
+#[test]
+fn server_gets_no_more_cloud_volumes_than_its_provider_attaches() {
+    let mut world = two_servers();
     let with_eight = |name: &str| {
         let names: Vec<String> = (0..8).map(|number| format!("{name}-{number}")).collect();
-        let mut spec = mounting(name, &names.iter().map(String::as_str).collect::<Vec<_>>(), false);
-        for mount in &mut spec.container.volumes {
-            mount.cloud = true;
-            mount.kind = VolumeKind::Persistent { size: Some(Bytes(1 << 30)) };
-        }
-        spec
+        mounting_cloud(name, &names.iter().map(String::as_str).collect::<Vec<_>>())
     };
     world.begin(&project("shop", ["a", "b", "c"].map(with_eight).into(), vec![]), DeployKind::Deploy);
     while world.decide() {}
