@@ -376,6 +376,9 @@ const JOINT_DRAINS: u32 = 29;
 /// The first level at which a restore doesn't create a volume on a node's disk if the config declares it as a cloud volume.
 pub(crate) const CHECKED_CLOUD_RESTORES: u32 = 29;
 
+/// The first level at which a volume gets new data on its own node although a failover has left a host path of its users behind.
+pub(crate) const STRANDED_HOST_PATHS: u32 = 29;
+
 /// Levels before this one have no cluster any more: what they know isn't told apart from it.
 const OLDEST: u32 = 2;
 

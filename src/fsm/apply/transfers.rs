@@ -6,7 +6,7 @@ use crate::alloc::{Alloc, StopReason};
 use crate::cluster::Cluster;
 use crate::command::{ApplyResult, CommandOutput, DataCommand};
 use crate::invariants::ChangedState;
-use crate::level::{CHECKED_CLOUD_RESTORES, LOCAL_MOVES, MIRROR_CHANGES, PRESENCE};
+use crate::level::{CHECKED_CLOUD_RESTORES, LOCAL_MOVES, MIRROR_CHANGES, PRESENCE, STRANDED_HOST_PATHS};
 use crate::presence::Presence;
 use crate::rejected::{DataRefusal, Rejected};
 use crate::transfer::{Leftover, LeftoverKind, Transfer, TransferKind, TransferState, TransferStep};
@@ -308,7 +308,16 @@ impl Cluster {
     fn untied(&self, transfer: &Transfer) -> Option<TransferState> {
         let tied = transfer.volume_ids().flat_map(|id| self.tied_volumes(&id));
         let others = tied.map(|name| VolumeId::new(&transfer.project, &name)).filter(|id| !transfer.has(id));
-        let is_apart = |volume: &&Volume| volume.node != transfer.to && self.nodes.contains_key(&volume.node);
+
+        // A mirror fails over without the host paths of its users. A transfer that moves nothing doesn't part them any further.
+        let is_in_place = |id| self.volumes.get(&id).is_some_and(|volume| volume.node == transfer.to);
+        let ignores_host_paths = self.level >= STRANDED_HOST_PATHS && transfer.volume_ids().all(is_in_place);
+        let is_apart = |volume: &&Volume| {
+            volume.node != transfer.to
+                && self.nodes.contains_key(&volume.node)
+                && !(ignores_host_paths && volume.is_host_path())
+        };
+
         let (id, volume) =
             others.filter_map(|id| Some((id.clone(), self.volumes.get(&id).filter(is_apart)?))).next()?;
         let reason = format!("its users need the volume {id} too, which is on {}", volume.node_name);

@@ -1,6 +1,7 @@
 //! Tests that restored data waits for its new mirror.
 
 use mill_model::RunAction;
+use mill_model::spec::{MountAccess, NodeMount, Place};
 
 use super::*;
 
@@ -20,6 +21,29 @@ fn restored() -> World {
     step(&mut world, 1, MirrorStep::ContinueAlone);
     step(&mut world, 2, MirrorStep::Ready);
     step(&mut world, 1, MirrorStep::Start);
+    world
+}
+
+/// The database has failed over to the second node. A task that dumps it into a host path of the first has stayed behind.
+fn apart_from_host_path() -> World {
+    let database =
+        ServiceSpec { availability: Some(Availability::High), ..mounting("a", &["data", "wal"], true) };
+    let mut world = in_sync_with(vec![database.clone()]);
+
+    let access = MountAccess::Granted { resolved: "/srv/dumps".to_owned() };
+    let volume = Some("dumps".parse().unwrap());
+    let mut dump = task("dump", "dump");
+    dump.container.volumes.clone_from(&database.container.volumes);
+    dump.container.options.mounts =
+        vec![NodeMount { access, volume, ..NodeMount::new("/srv/dumps", "/dumps", false) }];
+    dump.place = vec![Place::Node { name: "node-1".parse().unwrap() }];
+    dump.on_deploy = Some(false);
+    world.begin(&project("shop", vec![database], vec![dump]), DeployKind::Deploy);
+    rest(&mut world);
+    assert_eq!(world.cluster.tied_volumes(&ids()[0]).len(), 3);
+
+    world.down.insert(NodeId(1));
+    step(&mut world, 2, MirrorStep::Promote);
     world
 }
 
@@ -50,6 +74,17 @@ fn primary_that_returns_during_the_wait_gets_the_time_to_connect_again() {
         rest(&mut world);
         assert_eq!(awaited(&world), [is_awaited; 2]);
     }
+}
+
+#[test]
+fn volume_is_restored_after_a_failover_has_left_a_host_path_behind() {
+    let mut world = apart_from_host_path();
+    let restore = begin(&mut world, 2, TransferKind::Restore { backup: "ab".to_owned() }).unwrap();
+    world.apply(DataCommand::AdvanceTransfer(restore, TransferStep::Copied(Bytes(1))).into()).unwrap();
+    rest(&mut world);
+
+    let state = &world.cluster.transfers[&restore].state;
+    assert!(matches!(state, TransferState::Done { .. }), "{state:?}");
 }
 
 #[test]
