@@ -12,6 +12,7 @@ use mill_drivers::volumes::{VolumeError, Volumes};
 use mill_fsm::mirror::Mirror;
 use mill_fsm::presence::Presence;
 use mill_fsm::transfer::TransferKind;
+use mill_fsm::volume_kind::{Operation, Refusal};
 use mill_fsm::{Cluster, DataCommand, DataRefusal, Rejected};
 use mill_model::mirror::MirrorCopy;
 use mill_model::outage::Reachability;
@@ -22,6 +23,7 @@ use mill_views::transfers::transfer as describe;
 use tokio::time::{Instant, sleep};
 use tracing::warn;
 
+use super::transfers::refused;
 use crate::refusal::rejected_write;
 use crate::router::{Answer, Call, Router};
 
@@ -187,6 +189,12 @@ fn check(view: &View<'_>, id: &VolumeId) -> Answer<Failover> {
     let refuse = |reason: String, hint: String| {
         Err(ApiError::new(Code::Conflict, format!("`{id}` can't fail over")).because(reason).hint(hint))
     };
+    match cluster.check_operation(id, Operation::FailOver) {
+        // The best advice for a volume without a copy depends on the state of its node.
+        Ok(()) | Err(DataRefusal::Unsupported { refusal: Refusal::NoSecondCopy, .. }) => {}
+        Err(refusal) => return Err(refused(&refusal)),
+    }
+
     if let Some(mirror) = cluster.mirror_of(id).filter(|mirror| mirror.has(id)) {
         return check_mirror(view, id, mirror);
     }

@@ -1,15 +1,20 @@
-//! Tests which sizes of volumes a plan accepts.
+//! Tests which sizes of volumes a plan accepts, and the advice for a cloud volume that has lost its node.
 
 use std::sync::Arc;
 
 use mill_actors::backend::DiskUse;
 use mill_api::ClientError;
 use mill_api::deploys::DeployRequest;
+use mill_api::standbys::PREVIEW;
 use mill_api::top::DiskSpace;
-use mill_model::Bytes;
+use mill_fsm::cloud::{CloudCommand, Provider};
+use mill_fsm::{Command, DeployKind, StopReason};
+use mill_model::cloud::{ProviderName, Server};
+use mill_model::spec::{VolumeKind, VolumeMount};
+use mill_model::{Bytes, NodeId, VolumeId};
 
 use super::test_api::{TestApi, ca, member};
-use super::world::World;
+use super::world::{World, project, service};
 
 /// A service with volumes, each written `NAME` or `NAME=SIZE`.
 fn request(volumes: &str) -> DeployRequest {
@@ -92,4 +97,47 @@ async fn volume_does_not_change_its_kind() {
         refused.message,
         "the volume `shop/a` is on its node's own disk, and its type can't be changed"
     );
+}
+
+/// The cloud volume of `shop/db` is attached to a node that was removed.
+fn with_stranded_cloud_volume() -> (World, VolumeId) {
+    let mut world = World::new();
+    let servers = [(NodeId(1), Server { id: 1, region: "near".to_owned() })].into();
+    let provider = Provider {
+        name: ProviderName::Hetzner,
+        endpoint: None,
+        sealed: [1].into(),
+        has_old_key: false,
+        servers,
+    };
+    world.apply(CloudCommand::SetProvider(Some(provider)).into()).unwrap();
+
+    let id: VolumeId = "shop/data".parse().unwrap();
+    let mount =
+        VolumeMount::new(id.name.clone(), "/data", VolumeKind::Persistent { size: Some(Bytes(10 << 30)) });
+    let mut db = service("db", "db:1", 1);
+    db.container.volumes = vec![VolumeMount { cloud: true, ..mount }];
+    world.begin(&project("shop", vec![db], vec![]), DeployKind::Deploy);
+    while world.decide() {}
+
+    let allocs = world.cluster.allocs.keys().cloned().collect();
+    world.apply(Command::StopAllocs { allocs, reason: StopReason::Moved }).unwrap();
+    while world.work() {}
+
+    let volume = world.cluster.volumes.get_mut(&id).unwrap();
+    volume.node = NodeId(2);
+    volume.node_name = "node-2".parse().unwrap();
+    (world, id)
+}
+
+#[tokio::test]
+async fn failover_of_a_cloud_volume_does_not_recommend_a_restore() {
+    let (world, id) = with_stranded_cloud_volume();
+    let room = Box::pin(TestApi::new(world)).await;
+    let Err(ClientError::Refused(refused)) = room.api().call(PREVIEW, &id, &()).await else {
+        panic!("it can fail over")
+    };
+    assert_eq!(refused.code, mill_api::Code::Conflict);
+    assert!(!refused.hint.as_ref().unwrap().contains("restore"), "{refused:?}");
+    assert!(refused.reason.as_ref().unwrap().contains("cloud volume"), "{refused:?}");
 }
