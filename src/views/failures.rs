@@ -130,12 +130,22 @@ pub fn volume_hint(cluster: &Cluster, project: &ProjectName, unplaceable: &Unpla
     if let Some(salvage) = crate::mirrors::salvage_hint(cluster, &id).filter(|_| is_away) {
         return Some(salvage);
     }
-    let other = if cluster.backing(&id) == Some(Backing::HostPath) {
-        format!(
+
+    let other = match cluster.backing(&id) {
+        // The data has outlived its node, and a reset would have the provider destroy it.
+        Some(Backing::Cloud) => {
+            return is_away.then(|| {
+                format!(
+                    "the provider still has the data, and Mill attaches it to another node in its region. `mill volume release {id}` does that now, or says why no node can take it"
+                )
+            });
+        }
+        Some(Backing::HostPath) => format!(
             "copy the directory to a node yourself, run `mill volume reset {id}`, and deploy with `place node`"
-        )
-    } else {
-        format!("`mill volume reset {id}` starts with an empty volume")
+        ),
+        Some(Backing::Directory | Backing::Image) | None => {
+            format!("`mill volume reset {id}` starts with an empty volume")
+        }
     };
     let reset = format!("`mill volume restore {id}` restores its last backup, or {other}");
     match reason {

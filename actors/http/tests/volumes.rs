@@ -141,3 +141,13 @@ async fn failover_of_a_cloud_volume_does_not_recommend_a_restore() {
     assert!(!refused.hint.as_ref().unwrap().contains("restore"), "{refused:?}");
     assert!(refused.reason.as_ref().unwrap().contains("cloud volume"), "{refused:?}");
 }
+
+#[test]
+fn service_that_waits_for_a_cloud_volume_is_not_told_to_reset_it() {
+    let (world, id) = with_stranded_cloud_volume();
+    let db = super::world::workload("shop/db");
+    let unplaceable = mill_control::leader::explain(&world.cluster, &Default::default(), &db).unwrap();
+    let hint = mill_views::failures::volume_hint(&world.cluster, &id.project, &unplaceable).unwrap();
+    assert!(!hint.contains("reset") && !hint.contains("restore"), "{hint}");
+    assert!(hint.contains("`mill volume release shop/data`"), "{hint}");
+}
