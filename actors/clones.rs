@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use mill_api::trust::Trust;
 use mill_api::{Api, client::Address};
-use mill_drivers::identity::Identity;
-use mill_drivers::node_directory::NodeDirectory;
+use mill_drivers_pki::identity::Identity;
+use mill_drivers_pki::node_directory::NodeDirectory;
 use mill_model::{NodeName, Timestamp};
 use thiserror::Error;
 use tokio::time::timeout;

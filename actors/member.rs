@@ -8,10 +8,10 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, select_all};
 use mill_control::prefetch::{REPAIRS_WAIT_MAX, is_failing_over};
-use mill_drivers::identity::Identity;
-use mill_drivers::images::architecture;
-use mill_drivers::node_directory::NodeDirectory;
 use mill_drivers::node_drivers::NodeDrivers;
+use mill_drivers_pki::identity::Identity;
+use mill_drivers_pki::node_directory::NodeDirectory;
+use mill_drivers_runtime::images::architecture;
 use mill_fsm::Cluster;
 use mill_fsm::level::{
     APPLICATIONS, CONTAINER_NETWORK, MESH_KEYS, MIRROR_CHANGES, MIRRORS, PRIVILEGES, PROJECT_UPDATES,

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use mill_drivers::mesh::{Change, MeshError, MeshSpec};
+use mill_drivers_network::mesh::{Change, MeshError, MeshSpec};
 use mill_model::Timings;
 use tracing::{info, warn};
 

@@ -7,8 +7,8 @@
 use std::time::Duration;
 
 use mill_control::prefetch::Shortage;
-use mill_drivers::gauges::{Gauge, Place, Resource};
 use mill_drivers::node_drivers::Drivers;
+use mill_drivers_telemetry::gauges::{Gauge, Place, Resource};
 use mill_fsm::{Alloc, Change, Cluster, Deploy};
 use mill_model::{AllocId, ContainerSpec, ImageRef, NodeName, Phase, ServiceSpec, VolumeId, Workload};
 use tokio::time::timeout;

@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use mill_control::dispatch::{Ack, Inventory, NodeEvent, Order, Refusal};
 use mill_control::node::{AgentCore, Effect};
 use mill_control::prefetch::{PrefetchReport, Shortage};
-use mill_drivers::sockets::PortFilter;
+use mill_drivers_system::sockets::PortFilter;
 use mill_model::limits::{DECLARED_PORTS, MAPPED_PORTS};
 use mill_model::ports::MappedPort;
 use mill_model::{AllocId, AllocStatus, Failure, Term};

@@ -12,11 +12,11 @@ use std::num::NonZeroU16;
 use std::time::Duration;
 
 use mill_alloc::{Assignment, Check, CheckFailure, FirstRequest, PortConflict, ProbeTarget};
-use mill_drivers::containers::{ContainerInfo, State};
-use mill_drivers::error_chain;
 use mill_drivers::node_drivers::Drivers;
-use mill_drivers::probes::{HttpRequest, ProbeFailure};
-use mill_drivers::sockets::{Listener, PortFilter};
+use mill_drivers_network::probes::{HttpRequest, ProbeFailure};
+use mill_drivers_runtime::containers::{ContainerInfo, State};
+use mill_drivers_system::error_chain;
+use mill_drivers_system::sockets::{Listener, PortFilter};
 use mill_model::ports::{MappedPort, Protocol};
 use mill_model::spec::Probe;
 use mill_model::spec::defaults::HEALTH_TIMEOUT;

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mill_alloc::{Assignment, Check, CheckFailure, Effect, EffectQueue, Exit, Input, Record};
-use mill_drivers::containers::{Oom, OomKills, SEED_DEADLINE, Signal};
-use mill_drivers::datapath::{Mapping, Pair};
-use mill_drivers::error_chain;
+use mill_drivers_network::datapath::{Mapping, Pair};
+use mill_drivers_runtime::containers::{Oom, OomKills, SEED_DEADLINE, Signal};
+use mill_drivers_system::error_chain;
 use mill_model::ports::MappedPort;
 use mill_model::spec::NetworkMode;
 use mill_model::{ContainerName, Failure, Incarnation, Phase, Timings};

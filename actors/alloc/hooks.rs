@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use mill_alloc::Assignment;
-use mill_drivers::containers::ExecOverrides;
-use mill_drivers::error_chain;
+use mill_drivers_runtime::containers::ExecOverrides;
+use mill_drivers_system::error_chain;
 use mill_model::spec::{Hook, defaults};
 use mill_model::{Failure, Timings};
 use tokio::time::Instant;

@@ -5,10 +5,10 @@ use std::path::PathBuf;
 
 use mill_alloc::Assignment;
 use mill_alloc::env::{PortView, TemplateContext, TemplateError};
-use mill_drivers::containers::{Launch, Mount, PrivateFile, Seed};
-use mill_drivers::error_chain;
-use mill_drivers::images::PullError;
-use mill_drivers::volumes::VolumeError;
+use mill_drivers_runtime::containers::{Launch, Mount, PrivateFile, Seed};
+use mill_drivers_runtime::images::PullError;
+use mill_drivers_storage::volumes::VolumeError;
+use mill_drivers_system::error_chain;
 use mill_model::ports::MappedPort;
 use mill_model::spec::{NetworkMode, SecretFile};
 use mill_model::{ContainerName, DecryptedSecrets, ExecError, Failure, NodeName, Pin, SecretUseError};

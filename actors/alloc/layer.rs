@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use mill_alloc::{Assignment, Predecessor};
-use mill_drivers::containers::{Mount, MountOwner, Seed};
 use mill_drivers::node_drivers::Drivers;
-use mill_drivers::volumes::VolumeError;
+use mill_drivers_runtime::containers::{Mount, MountOwner, Seed};
+use mill_drivers_storage::volumes::VolumeError;
 use mill_model::builder::CACHE_PATH;
 use mill_model::spec::{VolumeKind, VolumeMount};
 use mill_model::{AllocId, ContainerSpec};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use mill_alloc::{Assignment, no_lease};
 use mill_control::leases::may_renew;
-use mill_drivers::error_chain;
+use mill_drivers_system::error_chain;
 use mill_model::{Failure, Timings};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};

@@ -30,11 +30,11 @@ use mill_alloc::{
     Timer as LifeTimer, TimerKind,
 };
 use mill_control::node::StartAlloc;
-use mill_drivers::containers::{self, ContainerError, Oom, Signal};
-use mill_drivers::error_chain;
-use mill_drivers::images::BuildCaches;
 use mill_drivers::node_drivers::Drivers;
-use mill_drivers::records::{RecordsError, StoredRecord};
+use mill_drivers_runtime::containers::{self, ContainerError, Oom, Signal};
+use mill_drivers_runtime::images::BuildCaches;
+use mill_drivers_runtime::records::{RecordsError, StoredRecord};
+use mill_drivers_system::error_chain;
 use mill_model::{AllocId, Failure, Incarnation, NodeName};
 use serde_json::{Value, json};
 use strum::IntoStaticStr;
@@ -392,7 +392,7 @@ fn exit_of(exit: &containers::Exit, known: u64, holds_lease: bool) -> Exit {
 
 #[cfg(test)]
 mod tests {
-    use mill_drivers::containers::OomKills;
+    use mill_drivers_runtime::containers::OomKills;
 
     use super::*;
 

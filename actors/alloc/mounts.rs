@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use mill_alloc::Assignment;
 use mill_control::node::storage::{are_created, local_volumes, required_data};
-use mill_drivers::bind_source::BindSource;
-use mill_drivers::containers::{Mount, MountOwner};
 use mill_drivers::node_drivers::Drivers;
-use mill_drivers::volumes::{MountedVolume, WriterStart};
+use mill_drivers_runtime::containers::{Mount, MountOwner};
+use mill_drivers_storage::volumes::{MountedVolume, WriterStart};
+use mill_drivers_system::bind_source::BindSource;
 use mill_model::spec::{VolumeKind, VolumeMount};
 use mill_model::volume::file_server;
 use mill_model::{Timings, VolumeId};

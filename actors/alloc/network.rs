@@ -3,8 +3,8 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use mill_alloc::{Assignment, Input};
-use mill_drivers::datapath::{Attachment, Mapping};
-use mill_drivers::host::resolvers::Resolver;
+use mill_drivers_network::datapath::{Attachment, Mapping};
+use mill_drivers_system::host::resolvers::Resolver;
 use mill_model::spec::NetworkMode;
 use mill_model::{ContainerName, Incarnation, Timings};
 use tokio::time::timeout;

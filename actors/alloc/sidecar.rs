@@ -5,7 +5,7 @@
 
 use std::os::unix::fs::MetadataExt as _;
 
-use mill_drivers::containers::{Containers, State};
+use mill_drivers_runtime::containers::{Containers, State};
 use mill_model::{AllocId, ContainerName, Timings};
 use tokio::time::sleep;
 

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use mill_drivers::containers::Containers;
+use mill_drivers_runtime::containers::Containers;
 use mill_model::{Failure, Timings};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;

@@ -5,9 +5,9 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use mill_drivers::images::BlobStore;
-use mill_drivers::off_thread;
-use mill_drivers::store::{self, SaveSource, StoreTask};
+use mill_drivers_runtime::images::BlobStore;
+use mill_drivers_storage::store::{self, SaveSource, StoreTask};
+use mill_drivers_system::files::off_thread;
 use mill_model::ImageId;
 use mill_model::backup::{Snapshot, Subject};
 

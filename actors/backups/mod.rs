@@ -19,7 +19,7 @@ mod tests;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use mill_drivers::clock::{Clock, time_zone};
+use mill_drivers_system::clock::{Clock, time_zone};
 use mill_model::Timestamp;
 use mill_model::schedule::Schedule;
 use serde_json::{Value, json};

@@ -7,12 +7,12 @@ use std::time::Duration;
 use mill_api::recovery::Backup;
 use mill_api::secrets::Value;
 use mill_control::backups::History;
-use mill_drivers::certificates::ClusterKeys;
-use mill_drivers::error_chain;
-use mill_drivers::seal::Seal;
-use mill_drivers::store::{
+use mill_drivers_pki::certificates::ClusterKeys;
+use mill_drivers_pki::seal::Seal;
+use mill_drivers_storage::store::{
     JOB_RETRY_TIME, SaveSource, StoreAccess, StoreAnswer, StoreError, StoreRequest, StoreTask, Stores,
 };
+use mill_drivers_system::error_chain;
 use mill_fsm::backup::BackupStore;
 use mill_fsm::level::RESTORED_MACHINES;
 use mill_fsm::{Cluster, DataRefusal};

@@ -16,11 +16,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mill_control::certificates::{failure, next, scheduled, watched};
-use mill_drivers::acme::{AcmeError, CertificateRequest, NewAccount, NewCertificate};
-use mill_drivers::error_chain;
-use mill_drivers::ingress;
 use mill_drivers::node_drivers::NodeDrivers;
-use mill_drivers::seal::SealError;
+use mill_drivers_network::acme::{AcmeError, CertificateRequest, NewAccount, NewCertificate};
+use mill_drivers_network::ingress;
+use mill_drivers_pki::seal::SealError;
+use mill_drivers_system::error_chain;
 use mill_fsm::certificate::{AcmeAccount, ExternalKey, FinishedOrder, IssuedCertificate, OrderFailure};
 use mill_fsm::{Cluster, Command};
 use mill_model::limits::ORDER_REASON_CHARS_MAX;

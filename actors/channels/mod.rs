@@ -16,7 +16,7 @@ use std::net::SocketAddrV4;
 use std::sync::Arc;
 
 use mill_api::nodes::Usage;
-use mill_drivers::seal::DatagramSeal;
+use mill_drivers_pki::seal::DatagramSeal;
 use mill_model::dns::DnsTable;
 use mill_model::ingress::IngressTable;
 use mill_model::{ClusterKeyId, ContainerName, MeshPublicKey, Timestamp};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use mill_control::prefetch::PrefetchReport;
-use mill_drivers::images::Progress;
+use mill_drivers_runtime::images::Progress;
 use mill_model::{ImageRef, NodeName};
 use tokio::sync::watch;
 

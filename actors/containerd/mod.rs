@@ -8,8 +8,8 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use mill_drivers::containers::managed_containerd::{self, ManagedContainerd, OwnConfig};
-use mill_drivers::process::{ProcessError, keep_small};
+use mill_drivers_runtime::containers::managed_containerd::{self, ManagedContainerd, OwnConfig};
+use mill_drivers_system::process::{ProcessError, keep_small};
 use serde_json::json;
 use strum::IntoStaticStr;
 use tracing::warn;

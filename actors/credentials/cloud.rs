@@ -1,7 +1,7 @@
 //! Opens the cluster's account at its provider.
 
-use mill_drivers::cloud::Account;
-use mill_drivers::seal::{Seal, SealError};
+use mill_drivers_pki::seal::{Seal, SealError};
+use mill_drivers_storage::cloud::Account;
 use mill_fsm::cloud::Provider;
 use mill_fsm::{Cluster, DataRefusal};
 use mill_model::SecretBox;

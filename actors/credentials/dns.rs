@@ -1,8 +1,8 @@
 //! Opens the key of the cluster's DNS provider.
 
-use mill_drivers::dns_provider::DnsAccess;
-use mill_drivers::ingress;
-use mill_drivers::seal::{Seal, SealError};
+use mill_drivers_network::dns_provider::DnsAccess;
+use mill_drivers_network::ingress;
+use mill_drivers_pki::seal::{Seal, SealError};
 use mill_fsm::Cluster;
 use mill_fsm::certificate::ExternalKey;
 use thiserror::Error;

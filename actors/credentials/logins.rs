@@ -4,8 +4,8 @@
 //! password that can't be opened is left out, and this is reported. Images of that registry are then requested
 //! without a login.
 
-use mill_drivers::images::{Images, Login, Logins};
-use mill_drivers::seal::Seal;
+use mill_drivers_pki::seal::Seal;
+use mill_drivers_runtime::images::{Images, Login, Logins};
 use mill_fsm::{Cluster, RegistryLogin};
 use mill_model::RegistryHost;
 

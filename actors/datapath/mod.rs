@@ -16,8 +16,8 @@ mod tests;
 
 use std::time::Duration;
 
-use mill_drivers::datapath::{DatapathError, DatapathRepair, Entry};
 use mill_drivers::node_drivers::Drivers;
+use mill_drivers_network::datapath::{DatapathError, DatapathRepair, Entry};
 use mill_model::ContainerName;
 use serde_json::{Value, json};
 use strum::IntoStaticStr;
@@ -99,7 +99,7 @@ impl Actor for Datapath {
             }
             Msg::Lost(error) => {
                 self.following = None;
-                let error = mill_drivers::error_chain(&error?);
+                let error = mill_drivers_system::error_chain(&error?);
                 warn!(
                     error,
                     "failed to watch for new ports, Docker containers and firewall changes; retrying"
@@ -186,7 +186,7 @@ impl Datapath {
                 !seen.mended.is_empty()
             }
             Err(error) => {
-                let error = mill_drivers::error_chain(&error);
+                let error = mill_drivers_system::error_chain(&error);
                 warn!(error, "failed to reconcile mapped ports; existing mappings are unchanged");
                 self.trouble = Some(error);
                 false

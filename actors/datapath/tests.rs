@@ -2,10 +2,9 @@ use std::num::NonZeroU16;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mill_drivers::containers::{Containers as _, Launch};
-use mill_drivers::datapath::Datapath as _;
-use mill_drivers::datapath::{Mapping, NodeNet};
 use mill_drivers::fakes::Fakes;
+use mill_drivers_network::datapath::{Datapath as _, Mapping, NodeNet};
+use mill_drivers_runtime::containers::{Containers as _, Launch};
 use mill_model::ports::Loopback;
 use mill_model::{Bytes, Millicores, Resources, Timings};
 

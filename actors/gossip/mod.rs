@@ -18,9 +18,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mill_drivers::net::{Datagrams, ListenAddress, Net};
-use mill_drivers::random::Random;
-use mill_drivers::seal::{DatagramSeal, SEALING_BYTES};
+use mill_drivers_network::net::{Datagrams, ListenAddress, Net};
+use mill_drivers_pki::seal::{DatagramSeal, SEALING_BYTES};
+use mill_drivers_system::random::Random;
 use mill_fsm::level::LEVEL;
 use mill_gossip::machine_probes::{self, MachineProbes};
 use mill_gossip::{DATAGRAM_BYTES_MAX, Facts, Input, Liveness, Output, PeerEvent, Swim as Machine};

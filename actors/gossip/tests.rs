@@ -1,8 +1,8 @@
 use std::time::Duration;
 
-use mill_drivers::net::{Credentials, FakeNetwork};
-use mill_drivers::random::SeededRandom;
-use mill_drivers::seal::ClusterKey;
+use mill_drivers_network::net::{Credentials, FakeNetwork};
+use mill_drivers_pki::seal::ClusterKey;
+use mill_drivers_system::random::SeededRandom;
 use mill_model::{Networks, Timings};
 
 use super::*;

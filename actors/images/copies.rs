@@ -6,8 +6,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use mill_drivers::error_chain;
-use mill_drivers::images::{Blob, BlobStore, ClusterImages, PullError, RegistryCopies, read_document};
+use mill_drivers_runtime::images::{
+    Blob, BlobStore, ClusterImages, PullError, RegistryCopies, read_document,
+};
+use mill_drivers_system::error_chain;
 use mill_model::{Digest, ImageId, ImageRef, NodeId, ProjectName, Timings};
 use mill_rpc::v1::blobs_client::BlobsClient;
 use mill_rpc::v1::{self, ReadBlobRequest, ReadBlobResponse};

@@ -14,10 +14,10 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use mill_drivers::error_chain;
-use mill_drivers::host::Disk;
-use mill_drivers::images::{GcReport, PullError};
 use mill_drivers::node_drivers::Drivers;
+use mill_drivers_runtime::images::{GcReport, PullError};
+use mill_drivers_system::error_chain;
+use mill_drivers_system::host::Disk;
 use mill_fsm::Cluster;
 use mill_model::limits::{IMAGES_LEAVE_FREE_BYTES, VERSIONS_WITH_IMAGES, VERSIONS_WITH_IMAGES_MIN};
 use mill_model::{Digest, Failure, ImageRef, Timings};
@@ -151,7 +151,7 @@ pub async fn get(images: &Address<Msg>, image: &ImageRef, timings: &Timings) -> 
 /// # Errors
 /// A registry can't be asked. An `old` image that it has lost counts as different.
 pub async fn is_same_on_all_nodes(
-    images: &dyn mill_drivers::images::Images,
+    images: &dyn mill_drivers_runtime::images::Images,
     cluster: &Cluster,
     new: &ImageRef,
     old: &ImageRef,

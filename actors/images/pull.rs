@@ -6,8 +6,8 @@
 //! - restarted by: images, for ever; it begins anew, and the driver goes on where the last attempt stopped
 
 use metrics::histogram;
-use mill_drivers::images::{Progress, PullError};
 use mill_drivers::node_drivers::Drivers;
+use mill_drivers_runtime::images::{Progress, PullError};
 use mill_model::{Failure, ImageRef, limits};
 use serde_json::{Value, json};
 use strum::IntoStaticStr;

@@ -2,8 +2,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mill_drivers::fakes::Fakes;
-use mill_drivers::images::Images as _;
-use mill_drivers::images::Progress;
+use mill_drivers_runtime::images::{Images as _, Progress};
 use mill_fsm::{DeployKind, DeployRecord, Outcome, Project};
 use mill_model::{DeployId, ProjectSpec, TaskSpec, Timestamp, Timings};
 

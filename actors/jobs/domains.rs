@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use mill_control::domains::{candidates, ttl_seconds, wanted};
-use mill_drivers::dns_provider::{DnsError, Records};
-use mill_drivers::error_chain;
+use mill_drivers_network::dns_provider::{DnsError, Records};
+use mill_drivers_system::error_chain;
 use mill_fsm::domain::{Domain, DomainChange};
 use mill_fsm::level::DOMAIN_OWNERSHIP;
 use mill_fsm::{Cluster, Command};

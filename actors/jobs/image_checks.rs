@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mill_control::image_updates::{UpdateRefusal, WatchedTag};
-use mill_drivers::images::{ImageChange, ImageConfig, Images, PullError};
+use mill_drivers_runtime::images::{ImageChange, ImageConfig, Images, PullError};
 use mill_fsm::Cluster;
 use mill_fsm::image_update::{NewerImage, UpdateStage};
 use mill_model::{Digest, Failure, ImageRef, ServiceSpec};

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mill_control::backups::History;
-use mill_drivers::images::{BlobFile, BlobStore, BuildCaches};
+use mill_drivers_runtime::images::{BlobFile, BlobStore, BuildCaches};
 use mill_fsm::image::PushedImage;
 use mill_fsm::{Cluster, Command};
 use mill_model::{Digest, ImageId, NodeId};

@@ -8,7 +8,7 @@ use mill_control::image_updates::{
     Update, UpdateEffect, UpdateRefusal, WatchedTag, pending_updates, watched_tags,
 };
 use mill_control::rehearsal::RehearsedDeploy;
-use mill_drivers::error_chain;
+use mill_drivers_system::error_chain;
 use mill_fsm::image_update::{AUTHOR, ImageCheck, NewerImage, UpdateStage};
 use mill_fsm::level::PROJECT_UPDATES;
 use mill_fsm::rehearsal::Cause;

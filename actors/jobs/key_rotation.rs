@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
-use mill_drivers::ingress;
-use mill_drivers::seal::{Seal, SealError};
+use mill_drivers_network::ingress;
+use mill_drivers_pki::seal::{Seal, SealError};
 use mill_fsm::backup::BackupStore;
 
 use mill_fsm::cloud::Provider;

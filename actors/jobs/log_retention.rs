@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use mill_drivers::logs::Retention;
+use mill_drivers_telemetry::logs::Retention;
 use mill_fsm::Cluster;
 use mill_model::{ClusterSettings, ProjectName, Timestamp};
 use tokio::time::timeout;

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use mill_drivers::error_chain;
-use mill_drivers::images::RegistryCopies;
+use mill_drivers_runtime::images::RegistryCopies;
+use mill_drivers_system::error_chain;
 use mill_fsm::level::REGISTRY_COPIES;
 use mill_fsm::registry_copy::CopyDuty;
 use mill_fsm::{Cluster, Command};

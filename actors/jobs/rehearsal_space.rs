@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::{join, join_all};
-use mill_drivers::containers::{Signal, State};
+use mill_drivers_runtime::containers::{Signal, State};
 use mill_fsm::rehearsal::RehearsalStep;
 use mill_fsm::{Cluster, Command};
 use mill_model::{NodeId, ProjectName, Timestamp};

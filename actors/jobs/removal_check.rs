@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use mill_api::trust::Trust;
 use mill_api::{Api, client::Address};
-use mill_drivers::identity::Identity;
+use mill_drivers_pki::identity::Identity;
 use mill_fsm::Cluster;
 use tokio::time::timeout;
 

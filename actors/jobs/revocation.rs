@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use mill_drivers::acme::AcmeError;
-use mill_drivers::{error_chain, ingress};
+use mill_drivers_network::acme::AcmeError;
+use mill_drivers_network::ingress;
+use mill_drivers_system::error_chain;
 use mill_fsm::{Cluster, Command};
 use tokio::time::sleep;
 use tracing::{error, info};

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use mill_control::backups::{History, prune_grace, state_due};
-use mill_drivers::store::{SaveSource, StoreAnswer, StoreError, summarize};
-use mill_drivers::{error_chain, off_thread};
+use mill_drivers_storage::store::{SaveSource, StoreAnswer, StoreError, summarize};
+use mill_drivers_system::error_chain;
+use mill_drivers_system::files::off_thread;
 use mill_fsm::backup::{BackupFailure, SavedBackup, StateSaved};
 use mill_fsm::level::BACKUP_SETS;
 use mill_fsm::{Cluster, DataCommand};

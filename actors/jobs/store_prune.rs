@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use mill_control::backups::{prune_due, prune_grace};
-use mill_drivers::store::{StoreError, StoreTask};
+use mill_drivers_storage::store::{StoreError, StoreTask};
 use mill_fsm::DataCommand;
 use mill_fsm::backup::StorePruned;
 use mill_model::limits::VOLUME_REASON_CHARS_MAX;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use mill_control::backups::{History, verification};
-use mill_drivers::store::{StoreError, StoreTask};
+use mill_drivers_storage::store::{StoreError, StoreTask};
 use mill_fsm::DataCommand;
 use mill_fsm::backup::{FailedVerification, StoreVerified};
 use mill_model::VolumeId;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use mill_control::rehearsal::{RehearsedDeploy, next_verification};
-use mill_drivers::error_chain;
+use mill_drivers_system::error_chain;
 use mill_fsm::rehearsal::{Cause, RehearsalStep};
 use mill_fsm::{Command, DeployKind};
 use mill_model::limits::PROBLEM_CHARS_MAX;

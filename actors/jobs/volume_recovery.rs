@@ -1,8 +1,8 @@
 //! Begins the restores of all volumes after `mill backup restore --all`, where this node leads.
 
 use mill_control::backups::recovery;
-use mill_drivers::error_chain;
-use mill_drivers::store::StoreError;
+use mill_drivers_storage::store::StoreError;
+use mill_drivers_system::error_chain;
 use mill_fsm::DataCommand;
 use mill_fsm::transfer::TransferStep;
 use mill_model::Bytes;

@@ -5,8 +5,8 @@
 //! each node takes it into use, also after a crash in between. The certificate that it shows then is under the new CA.
 
 use mill_api::{ApiError, Code};
-use mill_drivers::mesh_keys::MeshKeys;
-use mill_drivers::node_directory::NextCa;
+use mill_drivers_pki::mesh_keys::MeshKeys;
+use mill_drivers_pki::node_directory::NextCa;
 use mill_fsm::level::{ROTATED_KEYS, SEALED_CA_KEY};
 use mill_fsm::{Cluster, Command};
 use mill_model::Timestamp;

@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use mill_api::trust::SERVER_NAME;
-use mill_drivers::certificates::{Keys, Subject, Validity};
-use mill_drivers::net::Credentials;
+use mill_drivers_network::net::Credentials;
+use mill_drivers_pki::certificates::{Keys, Subject, Validity};
 use mill_fsm::Cluster;
 use mill_model::{NodeId, Timestamp, TlsKeyPin};
 use tracing::{error, info, warn};

@@ -7,8 +7,8 @@
 //! - **The old cluster key is deleted an hour after nothing needs it any more.** Work in progress may still use a
 //!   state whose secrets are encrypted with it.
 
-use mill_drivers::mesh_keys::MeshKeys;
-use mill_drivers::seal::{ClusterKey, DatagramSeal, open_for_node};
+use mill_drivers_pki::mesh_keys::MeshKeys;
+use mill_drivers_pki::seal::{ClusterKey, DatagramSeal, open_for_node};
 use mill_fsm::Cluster;
 use mill_model::SecretBox;
 use tracing::info;

@@ -2,7 +2,7 @@
 //!
 //! The node creates the next key and publishes it with its other details. Once all other nodes report that they know
 //! the key, the node uses it and deletes the previous one. The others detect the change by the key with which they
-//! are contacted ([`mill_drivers::mesh`]). If the daemon is killed at any point, the next one continues: one file
+//! are contacted ([`mill_drivers_network::mesh`]). If the daemon is killed at any point, the next one continues: one file
 //! holds all keys by which the node is known, the key in use first.
 //!
 //! # Why
@@ -11,7 +11,7 @@
 //! - **One node after the other**, by their numbers: two nodes that change at once would look for each other by keys
 //!   that neither uses any more.
 
-use mill_drivers::mesh_keys::{MeshKeyError, MeshKeys};
+use mill_drivers_pki::mesh_keys::{MeshKeyError, MeshKeys};
 use mill_gossip::Liveness;
 use mill_model::NodeId;
 use tracing::info;

@@ -20,9 +20,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use mill_api::ApiError;
-use mill_drivers::certificates::{CertificateError, Keys, ValidityError};
-use mill_drivers::node_files::NodeDirectoryError;
-use mill_drivers::seal::{DatagramSeal, SealError};
+use mill_drivers_pki::certificates::{CertificateError, Keys, ValidityError};
+use mill_drivers_pki::node_files::NodeDirectoryError;
+use mill_drivers_pki::seal::{DatagramSeal, SealError};
 use mill_fsm::{Command, RegistryLogin};
 use mill_model::{NodeId, NodeName, RegistryHost, Timestamp, TlsKeyPin};
 use mill_rpc::v1::SignResponse;

@@ -1,7 +1,7 @@
 //! Creates new shared keys, encrypted for the nodes of the cluster.
 
-use mill_drivers::certificates::Keys;
-use mill_drivers::seal::seal_for_nodes;
+use mill_drivers_pki::certificates::Keys;
+use mill_drivers_pki::seal::seal_for_nodes;
 use mill_fsm::{CaRotation, Cluster, KeyRotation, RetiringCa, SealedClusterKey};
 use mill_model::{MeshPublicKey, SecretBox, Timestamp, limits};
 

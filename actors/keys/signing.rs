@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use mill_api::trust::SERVER_NAME;
-use mill_drivers::certificates::{Subject, TlsPublicKey};
+use mill_drivers_pki::certificates::{Subject, TlsPublicKey};
 use mill_model::NodeId;
 use mill_rpc::v1;
 use mill_rpc::v1::certificates_client::CertificatesClient;

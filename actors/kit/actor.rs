@@ -4,7 +4,7 @@ use std::any::Any;
 use std::error::Error;
 use std::fmt;
 
-use mill_drivers::error_chain;
+use mill_drivers_system::error_chain;
 
 use super::context::ActorContext;
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use mill_drivers::error_chain;
+use mill_drivers_system::error_chain;
 use serde_json::{Value, json};
 use tracing::{info, warn};
 

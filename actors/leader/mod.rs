@@ -17,8 +17,8 @@ use std::time::Duration;
 
 use mill_control::leader::{Decision, DecisionTurn, DownNodes, LeaderInput, LostReplicas, decide};
 use mill_control::prefetch::{PrefetchReport, PrefetchTracker};
-use mill_drivers::clock::Clock;
-use mill_drivers::random::Random;
+use mill_drivers_system::clock::Clock;
+use mill_drivers_system::random::Random;
 use mill_fsm::level::REBALANCE;
 use mill_fsm::{Cluster, Command};
 use mill_model::outage::Reachability;

@@ -17,12 +17,12 @@ use std::net::{IpAddr, SocketAddr};
 use std::num::NonZeroU16;
 use std::sync::Arc;
 
-use mill_drivers::error_chain;
-use mill_drivers::host::InterfaceAddress;
-use mill_drivers::identity::Identity;
-use mill_drivers::mesh::{
+use mill_drivers_network::mesh::{
     Change, Interface, Mesh as Driver, MeshBackend, MeshError, MeshSpec, PathMtus, Peer, Peers, PlaneMesh,
 };
+use mill_drivers_pki::identity::Identity;
+use mill_drivers_system::error_chain;
+use mill_drivers_system::host::InterfaceAddress;
 use mill_model::container_network::gateway;
 use mill_model::networks::unique_local;
 use mill_model::{MeshPeer, MeshPublicKey, Timings, mesh};

@@ -1,7 +1,7 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
-use mill_drivers::mesh::FakeMesh;
+use mill_drivers_network::mesh::FakeMesh;
 use mill_fsm::Cluster;
 use mill_model::networks::MESH;
 use mill_model::{Networks, NodeId};

@@ -18,8 +18,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use mill_api::nodes::Usage;
-use mill_drivers::containers::{self, ContainerError, OomKills};
 use mill_drivers::node_drivers::Drivers;
+use mill_drivers_runtime::containers::{self, ContainerError, OomKills};
 use mill_model::{ContainerName, Millicores};
 use serde_json::{Value, json};
 use strum::IntoStaticStr;

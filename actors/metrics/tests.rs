@@ -1,8 +1,7 @@
 use std::time::Duration;
 
-use mill_drivers::containers::Containers as _;
-use mill_drivers::containers::{Launch, Script};
 use mill_drivers::fakes::Fakes;
+use mill_drivers_runtime::containers::{Containers as _, Launch, Script};
 use mill_model::{Bytes, Resources, Timings};
 
 use super::*;

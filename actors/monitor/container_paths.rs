@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 
 use mill_api::client::DEFAULT_PORT;
 use mill_api::doctor::{Check, Finding};
-use mill_drivers::datapath::{PathReport, PathTargets};
-use mill_drivers::host::resolvers::upstream_servers;
+use mill_drivers_network::datapath::{PathReport, PathTargets};
+use mill_drivers_system::host::resolvers::upstream_servers;
 use mill_fsm::{Cluster, Node};
 use mill_model::container_network::VXLAN_PORT;
 

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use mill_api::names::in_mill;
 use mill_api::status::Alarm;
-use mill_drivers::docker::networks::Networks;
-use mill_drivers::docker::{self, Container, DockerError, Events};
 use mill_fsm::{Cluster, Runnable};
+use mill_local::docker::networks::Networks;
+use mill_local::docker::{self, Container, DockerError, Events};
 use mill_model::adoption::AdoptionStage;
 use mill_model::spec::paths_overlap;
 use mill_model::{NodeName, ProjectName};

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mill_api::status::Alarm;
-use mill_drivers::certificates::Validity;
+use mill_drivers_pki::certificates::Validity;
 use mill_fsm::{Cluster, Token};
 use mill_model::Timestamp;
 use mill_views::warnings::Warning;

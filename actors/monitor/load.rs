@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mill_api::load::{Load, LoadPoint};
-use mill_drivers::containers::Usage;
+use mill_drivers_runtime::containers::Usage;
 use mill_fsm::Cluster;
 use mill_model::traffic::Traffic;
 use mill_model::{ContainerName, Timestamp, Workload};

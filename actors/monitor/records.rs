@@ -5,7 +5,7 @@ use std::net::SocketAddrV4;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use mill_drivers::containers::Usage;
+use mill_drivers_runtime::containers::Usage;
 use mill_model::ContainerName;
 use mill_model::traffic::Traffic;
 use mill_views::warnings::Warning;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mill_api::status::Alarm;
-use mill_drivers::gauges::{Gauge, Place, Resource};
+use mill_drivers_telemetry::gauges::{Gauge, Place, Resource};
 use mill_model::NodeName;
 use mill_model::limits::{DISK_FILLING_PERCENT, DISK_FULL_PERCENT};
 use mill_views::warnings::Warning;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mill_api::status::Alarm;
-use mill_drivers::store::{CLIENT_RETRY_TIME, Location, StoreError};
+use mill_drivers_storage::store::{CLIENT_RETRY_TIME, Location, StoreError};
 use mill_fsm::Cluster;
 use mill_views::warnings::Warning;
 use tokio::time::timeout;

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use mill_api::routes::RouteTraffic;
 use mill_api::status::Alarm;
 use mill_api::top::{DiskSpace, Spent, Top, TopAlloc, TopNode};
-use mill_drivers::containers::Usage;
+use mill_drivers_runtime::containers::Usage;
 use mill_fsm::Cluster;
 use mill_model::limits::{DISK_FILLING_PERCENT, DISK_FULL_PERCENT};
 use mill_model::text::space;
@@ -149,7 +149,7 @@ fn own(observer: &Observer, cluster: &Cluster, look: &TimedUsage) -> Top {
 async fn fresh(observer: &Observer) -> TimedUsage {
     let read = async {
         let used = observer.backend.drivers().containers.usage().await;
-        let used = used.map(Arc::new).map_err(|error| mill_drivers::error_chain(&error));
+        let used = used.map(Arc::new).map_err(|error| mill_drivers_system::error_chain(&error));
         let disk = Arc::new(observer.backend.disk_use().await);
         let requests = match observer.cluster().routed_hosts().is_empty() {
             true => Some(Arc::default()),

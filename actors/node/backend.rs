@@ -17,15 +17,15 @@ use mill_api::doctor::Finding;
 use mill_api::join::{JoinCluster, JoinedCluster};
 use mill_api::recovery::{Restoration, RestoreRequest};
 use mill_api::{ApiError, Code};
-use mill_drivers::certificates::ClusterKeys;
-use mill_drivers::datapath::{InputRules, Mode, PathReport, PathTargets};
 use mill_drivers::disk_survey::DiskSurvey;
-use mill_drivers::ingress::PortOutcome;
-use mill_drivers::logs::Logs;
-use mill_drivers::mesh::Peers;
-use mill_drivers::node_directory::NodeDirectory;
 use mill_drivers::node_drivers::{Drivers, NodeDrivers};
-use mill_drivers::volumes::VolumeStatus;
+use mill_drivers_network::datapath::{InputRules, Mode, PathReport, PathTargets};
+use mill_drivers_network::ingress::PortOutcome;
+use mill_drivers_network::mesh::Peers;
+use mill_drivers_pki::certificates::ClusterKeys;
+use mill_drivers_pki::node_directory::NodeDirectory;
+use mill_drivers_storage::volumes::VolumeStatus;
+use mill_drivers_telemetry::logs::Logs;
 use mill_fsm::Command;
 use mill_model::isolation::RefusedAttempts;
 use mill_model::traffic::{IngressTraffic, RequestSpan};
@@ -258,7 +258,7 @@ impl Backend for NodeBackend {
     }
 
     fn plane_pid(&self) -> Option<u32> {
-        mill_drivers::process::listener(&self.plane)
+        mill_drivers_system::process::listener(&self.plane)
     }
 }
 

@@ -2,8 +2,8 @@
 
 use mill_actors::clones::{refuse_if_marked, running_at};
 use mill_actors::kit::Crash;
-use mill_drivers::error_chain;
-use mill_drivers::identity::Identity;
+use mill_drivers_pki::identity::Identity;
+use mill_drivers_system::error_chain;
 use mill_model::networks::is_reachable;
 use tracing::warn;
 

@@ -5,10 +5,9 @@ use std::path::Path;
 
 use mill_actors::backend::DiskUse;
 use mill_api::top::DiskSpace;
-use mill_drivers::data_directory;
 use mill_drivers::disk_survey::{DiskShares, DiskSurvey};
-use mill_drivers::host;
 use mill_drivers::node_drivers::Drivers;
+use mill_drivers_system::{data_directory, host};
 use mill_model::Bytes;
 use mill_model::limits::DISK_FILLING_PERCENT;
 

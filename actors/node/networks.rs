@@ -5,8 +5,8 @@ use std::net::{IpAddr, Ipv4Addr};
 use mill_actors::kit::Crash;
 use mill_api::daemon::{InitRequest, MeshKind};
 use mill_api::{ApiError, Code};
-use mill_drivers::host::InterfaceAddress;
-use mill_drivers::mesh::{Mesh, MeshError};
+use mill_drivers_network::mesh::{Mesh, MeshError};
+use mill_drivers_system::host::InterfaceAddress;
 use mill_model::networks::{is_reachable, overlap, usual};
 use mill_model::{Ipv4Net, Networks};
 
@@ -94,7 +94,7 @@ pub(super) fn of(net: InterfaceAddress) -> Option<Ipv4Net> {
 
 #[cfg(test)]
 mod tests {
-    use mill_drivers::mesh::FakeMesh;
+    use mill_drivers_network::mesh::FakeMesh;
 
     use super::*;
 

@@ -5,7 +5,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mill_drivers::mesh::{Interface, MeshSpec, Peer, PeerState, Peers, PlaneMesh};
+use mill_drivers_network::mesh::{Interface, MeshSpec, Peer, PeerState, Peers, PlaneMesh};
 use mill_model::MeshPublicKey;
 use mill_rpc::v1;
 
@@ -109,7 +109,7 @@ pub fn read_peers(peers: &[v1::MeshPeerState]) -> Peers {
 
 #[cfg(test)]
 mod tests {
-    use mill_drivers::mesh::FakeMesh;
+    use mill_drivers_network::mesh::FakeMesh;
 
     use super::*;
 

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use mill_drivers::datapath::TableGuard;
+use mill_drivers_network::datapath::TableGuard;
 use tracing::info;
 
 use crate::kit::{Job, JobError, JobResult};

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mill_drivers::cgroups::Freezer;
+use mill_drivers_system::cgroups::Freezer;
 use mill_model::ContainerName;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};

@@ -7,12 +7,12 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use mill_drivers::containers::FakeContainers;
-use mill_drivers::dns::FakeNameServer;
-use mill_drivers::ingress::FakeIngress;
-use mill_drivers::logs::{FileLogs, Logs as _, Query, Stream, StreamName};
-use mill_drivers::mesh::FakeMesh;
-use mill_drivers::net::FakeNet;
+use mill_drivers_network::dns::FakeNameServer;
+use mill_drivers_network::ingress::FakeIngress;
+use mill_drivers_network::mesh::FakeMesh;
+use mill_drivers_network::net::FakeNet;
+use mill_drivers_runtime::containers::FakeContainers;
+use mill_drivers_telemetry::logs::{FileLogs, Logs as _, Query, Stream, StreamName};
 use mill_model::{AllocId, Incarnation, Timestamp};
 use mill_rpc::v1;
 use mill_rpc::v1::plane_client::PlaneClient;

@@ -7,7 +7,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mill_drivers::ingress::PortOutcome;
+use mill_drivers_network::ingress::PortOutcome;
 use mill_model::ingress::{
     IngressHost, IngressPath, IngressPort, IngressTable, SealedCertificate, SealedSecret,
 };

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use futures::stream::select;
 use futures::{Stream, StreamExt as _};
-use mill_drivers::ingress::PortOutcome;
+use mill_drivers_network::ingress::PortOutcome;
 use mill_model::Timings;
 use mill_model::traffic::{IngressTraffic, RequestSpan};
 use mill_rpc::v1;

@@ -5,12 +5,12 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use mill_drivers::containers::FakeContainers;
-use mill_drivers::dns::FakeNameServer;
-use mill_drivers::ingress::FakeIngress;
-use mill_drivers::logs::{FileLogs, Logs as _, PipeHandle, Query, Stream, StreamName};
-use mill_drivers::mesh::FakeMesh;
-use mill_drivers::net::FakeNet;
+use mill_drivers_network::dns::FakeNameServer;
+use mill_drivers_network::ingress::FakeIngress;
+use mill_drivers_network::mesh::FakeMesh;
+use mill_drivers_network::net::FakeNet;
+use mill_drivers_runtime::containers::FakeContainers;
+use mill_drivers_telemetry::logs::{FileLogs, Logs as _, PipeHandle, Query, Stream, StreamName};
 use mill_model::{Incarnation, Timestamp};
 use mill_rpc::v1;
 use mill_rpc::v1::plane_client::PlaneClient;

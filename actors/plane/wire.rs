@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use mill_drivers::logs::{Stream, StreamName};
-use mill_drivers::mesh::PlaneMesh;
+use mill_drivers_network::mesh::PlaneMesh;
+use mill_drivers_telemetry::logs::{Stream, StreamName};
 use mill_model::Incarnation;
 use mill_model::dns::DnsTable;
 use mill_model::ingress::IngressTable;

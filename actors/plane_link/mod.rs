@@ -23,10 +23,10 @@ mod tests;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use mill_drivers::launcher::{LaunchEnd, Launcher};
-use mill_drivers::logs::Logs;
-use mill_drivers::mesh::PlaneMesh;
-use mill_drivers::process::ProcessError;
+use mill_drivers_network::mesh::PlaneMesh;
+use mill_drivers_system::launcher::{LaunchEnd, Launcher};
+use mill_drivers_system::process::ProcessError;
+use mill_drivers_telemetry::logs::Logs;
 use mill_model::dns::DnsTable;
 use mill_model::ingress::IngressTable;
 use mill_rpc::v1;

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use mill_control::node::Outputs;
-use mill_drivers::error_chain;
-use mill_drivers::logs::{LogError, Logs, PipeHandle, Stream, StreamName};
+use mill_drivers_system::error_chain;
+use mill_drivers_telemetry::logs::{LogError, Logs, PipeHandle, Stream, StreamName};
 use mill_model::{AllocId, Bytes, ContainerName, Workload};
 use mill_rpc::v1;
 use tracing::warn;

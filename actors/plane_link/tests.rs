@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use mill_control::node::AgentCore;
-use mill_drivers::containers::FakeContainers;
-use mill_drivers::dns::FakeNameServer;
-use mill_drivers::ingress::FakeIngress;
-use mill_drivers::logs::{FileLogs, Query};
-use mill_drivers::mesh::FakeMesh;
-use mill_drivers::net::FakeNet;
+use mill_drivers_network::dns::FakeNameServer;
+use mill_drivers_network::ingress::FakeIngress;
+use mill_drivers_network::mesh::FakeMesh;
+use mill_drivers_network::net::FakeNet;
+use mill_drivers_runtime::containers::FakeContainers;
+use mill_drivers_telemetry::logs::{FileLogs, Query};
 use mill_model::{AllocId, ContainerName, Incarnation, Timestamp, Timings};
 
 use super::*;
@@ -158,7 +158,7 @@ fn compare(link: &ActorTree<Msg>, runs: &[u32], known: bool) {
 }
 
 async fn read(planes: &Planes) -> Vec<String> {
-    use mill_drivers::logs::Logs as _;
+    use mill_drivers_telemetry::logs::Logs as _;
     let output = planes.logs().read(&alloc_id(), Query::default()).await.unwrap();
     let bytes: Vec<u8> =
         output.collect().await.unwrap().iter().flat_map(|chunk| chunk.bytes.to_vec()).collect();
@@ -294,7 +294,7 @@ async fn a_forgotten_allocs_logs_move_to_those_of_its_service() {
 
 #[tokio::test]
 async fn last_lines_of_an_alloc_that_is_forgotten_without_a_plane_are_retained() {
-    use mill_drivers::logs::Logs as _;
+    use mill_drivers_telemetry::logs::Logs as _;
     let planes = Planes::new();
     let link = link(&planes).await;
     let pipes = open(&link.root(), 1).await;

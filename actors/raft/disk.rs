@@ -1,6 +1,6 @@
 //! Moves data to and from the log's directory: batches and snapshots of the state.
 
-use mill_drivers::disk::{Directory, DiskError};
+use mill_drivers_storage::disk::{Directory, DiskError};
 use mill_model::Timings;
 use mill_wal::{Batch, WalError};
 use tokio::task::JoinError;

@@ -4,7 +4,7 @@ use std::error::Error as _;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mill_drivers::net::NetError;
+use mill_drivers_network::net::NetError;
 use mill_fsm::request_of;
 use mill_model::NodeId;
 use mill_rpc::v1::ProposeRequest;

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use mill_control::steady_clock::SteadyClock;
-use mill_drivers::clock::Clock;
+use mill_drivers_system::clock::Clock;
 use mill_fsm::Cluster;
 use mill_model::{ClockJump, Timestamp, Timings};
 use tokio::time::Instant;
@@ -55,7 +55,7 @@ impl LogClock {
 
 #[cfg(test)]
 mod tests {
-    use mill_drivers::clock::FakeClock;
+    use mill_drivers_system::clock::FakeClock;
 
     use super::*;
 

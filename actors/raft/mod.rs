@@ -43,8 +43,8 @@ use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use mill_drivers::clock::Clock;
-use mill_drivers::disk::{Directory, Disk, DiskError};
+use mill_drivers_storage::disk::{Directory, Disk, DiskError};
+use mill_drivers_system::clock::Clock;
 use mill_model::NodeId;
 
 use crate::kit::{Actor, ActorContext, Crash, TaskPanicked};

@@ -7,7 +7,7 @@ use mill_consensus::{Committed, Payload, ProposalPosition, ProposeError as NotTa
 use mill_control::members::RemovalQuorum;
 use mill_control::replica::{Config, Effects, Replica, Snapshot};
 use mill_control::takeover::state_of_log;
-use mill_drivers::disk::{Directory, LogFiles};
+use mill_drivers_storage::disk::{Directory, LogFiles};
 use mill_fsm::{Cluster, Command, Entry, Halt, request_of};
 use mill_model::{Leadership, NodeId, Term, Timings};
 use mill_wal::{Recovery, recover};

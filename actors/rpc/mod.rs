@@ -1,4 +1,4 @@
-//! Serves the requests of other nodes: gRPC over [`mill_drivers::net`].
+//! Serves the requests of other nodes: gRPC over [`mill_drivers_network::net`].
 //!
 //! - owns: the port for other nodes, and their connections
 //! - messages from: its own task
@@ -21,7 +21,7 @@ use std::task::{Context, Poll};
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use mill_drivers::net::{ListenAddress, Listener, Net, NetError, Stream};
+use mill_drivers_network::net::{ListenAddress, Listener, Net, NetError, Stream};
 use mill_fsm::Cluster;
 use mill_model::{NodeId, Timings};
 use serde_json::{Value, json};

@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use hyper_util::rt::TokioIo;
-use mill_drivers::net::{Net, NetError, Stream};
+use mill_drivers_network::net::{Net, NetError, Stream};
 use mill_fsm::Cluster;
 use mill_model::{NodeId, Timings};
 use thiserror::Error;

@@ -1,7 +1,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use mill_drivers::net::{Credentials, FakeNet, FakeNetwork};
+use mill_drivers_network::net::{Credentials, FakeNet, FakeNetwork};
 use mill_fsm::Cluster;
 use tokio::sync::watch;
 

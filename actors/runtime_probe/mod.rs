@@ -11,8 +11,8 @@
 #[cfg(test)]
 mod tests;
 
-use mill_drivers::containers::ContainerError;
 use mill_drivers::node_drivers::Drivers;
+use mill_drivers_runtime::containers::ContainerError;
 use serde_json::{Value, json};
 use strum::IntoStaticStr;
 use tokio::sync::watch;

@@ -13,8 +13,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mill_drivers::error_chain;
-use mill_drivers::seal::Seal;
+use mill_drivers_pki::seal::Seal;
+use mill_drivers_system::error_chain;
 use mill_fsm::Cluster;
 use mill_model::{AllocId, DecryptedSecrets, Failure, Pin, SecretBox};
 use tokio::sync::watch;

@@ -5,7 +5,7 @@
 //! redacted first and shortened afterwards. Some output arrives cut: a log tail can begin within a multi-line value, and the
 //! output of a command can begin at any byte.
 
-use mill_drivers::containers::ExecOutcome;
+use mill_drivers_runtime::containers::ExecOutcome;
 use mill_model::SecretBox;
 use mill_model::limits::EXEC_OUTPUT_BYTES_MAX;
 

@@ -1,7 +1,7 @@
 //! Tests that the pinned secrets are the ones decrypted, that an error names the secret, and that nothing waits for
 //! ever.
 
-use mill_drivers::seal::FakeSeal;
+use mill_drivers_pki::seal::FakeSeal;
 use mill_fsm::{Command, Entry};
 use mill_model::node::NodeFacts;
 use mill_model::{Bytes, Millicores, Networks, NodeId, Resources, Roles, SecretBox, Timestamp};

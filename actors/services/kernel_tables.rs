@@ -5,9 +5,9 @@ use std::net::SocketAddrV4;
 
 use mill_control::rotation::Rotation;
 use mill_control::{dns, isolation, networks, services};
-use mill_drivers::datapath::DatapathError;
-use mill_drivers::error_chain;
 use mill_drivers::node_drivers::Drivers;
+use mill_drivers_network::datapath::DatapathError;
+use mill_drivers_system::error_chain;
 use mill_fsm::Cluster;
 use mill_model::NodeId;
 use mill_model::container_network::NetworkTable;

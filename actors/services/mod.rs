@@ -19,8 +19,8 @@ use std::sync::Arc;
 
 use mill_control::rotation::{ConnectionTracker, Rotation};
 use mill_control::{dns, ingress};
-use mill_drivers::datapath::DatapathError;
 use mill_drivers::node_drivers::Drivers;
+use mill_drivers_network::datapath::DatapathError;
 use mill_model::NodeId;
 use mill_model::dns::DnsTable;
 use mill_model::ingress::IngressTable;
@@ -248,7 +248,7 @@ impl Services {
                 ctx.timings().datapath_every
             }
             Err(error) => {
-                let error = mill_drivers::error_chain(&error);
+                let error = mill_drivers_system::error_chain(&error);
                 self.table = None;
                 warn!(error, "service addresses can't be written; retrying");
                 self.trouble = Some(error);

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use mill_drivers::host::resolvers::Resolver;
+use mill_drivers_system::host::resolvers::Resolver;
 use mill_fsm::Cluster;
 use mill_model::ProjectName;
 use mill_model::dns::DOMAIN;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mill_drivers::volumes::ReplacedCopy;
+use mill_drivers_storage::volumes::ReplacedCopy;
 use tokio::time::{Instant, sleep_until};
 use tracing::info;
 

@@ -5,8 +5,8 @@ use std::io;
 use std::sync::Arc;
 
 use futures::future::join_all;
-use mill_drivers::error_chain;
-use mill_drivers::volumes::{EphemeralVolumes, VolumeError};
+use mill_drivers_storage::volumes::{EphemeralVolumes, VolumeError};
+use mill_drivers_system::error_chain;
 use mill_model::Timings;
 use mill_model::volume::file_server;
 use tokio::time::{Instant, sleep_until, timeout};

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use mill_drivers::volumes::{MountedVolume, VolumeError, Volumes};
+use mill_drivers_storage::volumes::{MountedVolume, VolumeError, Volumes};
 use mill_fsm::Cluster;
 use mill_model::volume::Inspection;
 use mill_model::{Timestamp, VolumeId};

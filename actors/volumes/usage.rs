@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use mill_api::volumes::alarm;
-use mill_drivers::error_chain;
+use mill_drivers_system::error_chain;
 use mill_model::VolumeId;
 use mill_model::volume::percent_full;
 use tracing::{info, warn};

@@ -327,7 +327,7 @@ pub const AREAS: &[(&[&str], &[Scenario])] = &[
         &[bad_day::BAD_DAY, day_two::DAY_TWO],
     ),
     (&["src/fsm/quota/", "actors/http/resources/deploys/"], &[previews::GREEDY]),
-    (&["src/drivers/acme/", "src/control/certificates.rs"], &[previews::WILDCARD]),
+    (&["src/drivers/network/acme/", "src/control/certificates.rs"], &[previews::WILDCARD]),
     (
         &[
             "src/cli/image/",
@@ -340,7 +340,7 @@ pub const AREAS: &[(&[&str], &[Scenario])] = &[
     ),
     (&["src/config/"], &[refusals::CONFIGS, applications::OFFICE]),
     (
-        &["src/alloc/", "actors/agent/", "actors/alloc/", "src/drivers/containers/"],
+        &["src/alloc/", "actors/agent/", "actors/alloc/", "src/drivers/runtime/containers/"],
         &[
             random_kills::CONTAINERD,
             random_kills::DAEMON,
@@ -351,7 +351,7 @@ pub const AREAS: &[(&[&str], &[Scenario])] = &[
         ],
     ),
     (
-        &["src/drivers/datapath/", "actors/datapath/"],
+        &["src/drivers/network/datapath/", "actors/datapath/"],
         &[
             private_network::ONE,
             private_network::MODES,
@@ -367,11 +367,11 @@ pub const AREAS: &[(&[&str], &[Scenario])] = &[
         ],
     ),
     (
-        &["src/drivers/mesh/", "actors/mesh/", "src/gossip/"],
+        &["src/drivers/network/mesh/", "actors/mesh/", "src/gossip/"],
         &[paths::PATHS, false_positives::DOUBTS, private_network::WITHOUT_MESH],
     ),
     (
-        &["src/drivers/images/", "actors/images/", "actors/channels/pull_progress.rs"],
+        &["src/drivers/runtime/images/", "actors/images/", "actors/channels/pull_progress.rs"],
         &[bad_registries::FAULTS, progress::SLOW_REGISTRY, registries::LOGIN, prefetch::IMAGES_FIRST],
     ),
     (

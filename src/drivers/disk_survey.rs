@@ -3,9 +3,9 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use crate::data_directory;
-use crate::files::{Measurement, tree_bytes};
-use crate::images::BuildCaches;
+use mill_drivers_runtime::images::BuildCaches;
+use mill_drivers_system::data_directory;
+use mill_drivers_system::files::{Measurement, tree_bytes};
 
 /// Bytes on the file system of the data directory.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -40,7 +40,7 @@ fn measure(data: &Path, snapshots: Option<&Path>) -> Option<DiskShares> {
         logs: bytes(&data.join("logs")) + bytes(&data.join("allocs")),
         scratch: bytes(&data.join("scratch")),
         pushed_images: bytes(&data.join("images"))
-            + bytes(&data.join(crate::images::RegistryCopies::DIRECTORY))
+            + bytes(&data.join(mill_drivers_runtime::images::RegistryCopies::DIRECTORY))
             + bytes(BuildCaches::in_directory(data).directory()),
         snapshots: snapshots.map_or(0, bytes),
     })

@@ -2,25 +2,25 @@
 
 use std::sync::Arc;
 
+use mill_drivers_network::datapath::FakeDatapath;
+use mill_drivers_network::dns_provider::FakeDnsRecords;
+use mill_drivers_network::probes::FakeProbes;
+use mill_drivers_pki::seal::FakeSeal;
+use mill_drivers_runtime::cdi::FakeDevices;
+use mill_drivers_runtime::containers::FakeContainers;
+use mill_drivers_runtime::images::FakeImages;
+use mill_drivers_runtime::records::FakeRecords;
+use mill_drivers_storage::cloud::FakeCloud;
+use mill_drivers_storage::store::FakeStores;
+use mill_drivers_storage::volumes::{FakeScratch, FakeVolumes};
+use mill_drivers_system::clock::FakeClock;
+use mill_drivers_system::sockets::FakeSockets;
+use mill_drivers_telemetry::gauges::FakeGauges;
+use mill_drivers_telemetry::notify::FakeNotifier;
+use mill_drivers_telemetry::ship::FakeShipper;
 use mill_model::Timestamp;
 
-use crate::cdi::FakeDevices;
-use crate::clock::FakeClock;
-use crate::cloud::FakeCloud;
-use crate::containers::FakeContainers;
-use crate::datapath::FakeDatapath;
-use crate::dns_provider::FakeDnsRecords;
-use crate::gauges::FakeGauges;
-use crate::images::FakeImages;
 use crate::node_drivers::Drivers;
-use crate::notify::FakeNotifier;
-use crate::probes::FakeProbes;
-use crate::records::FakeRecords;
-use crate::seal::FakeSeal;
-use crate::ship::FakeShipper;
-use crate::sockets::FakeSockets;
-use crate::store::FakeStores;
-use crate::volumes::{FakeScratch, FakeVolumes};
 
 /// Fakes for all [`Drivers`]. Clones share state, which outlives the actors that use it, as a machine does.
 #[derive(Debug, Clone)]

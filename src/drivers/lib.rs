@@ -1,61 +1,27 @@
-//! Drivers for external systems, one folder each: a trait, the real implementation, and a fake for tests that can inject
-//! errors, delays, lost state and wrong answers. Other crates get the fakes with the feature `fakes`.
+//! The set of drivers with which a node runs. Production and tests start the same actors, with real or fake drivers.
+//!
+//! A driver wraps one external system. It has a trait, a real implementation, and a fake that can inject errors, delays, lost state
+//! and wrong answers. Other crates get the fakes with the feature `fakes`.
+//!
+//! # Main types
+//! - [`node_drivers::NodeDrivers`] has a trait object for each driver of the daemon.
+//! - [`node_drivers::Drivers`] is the part that allocs, volumes and the API use. `fakes::Fakes` creates it for tests.
+//! - [`disk_survey::DiskSurvey`] measures how much of the disk each of them takes.
+//!
+//! # Left out
+//! The drivers themselves are crates in the folders beside this file. Each depends only on those in earlier rows.
+//!
+//! | folder | subject |
+//! |---|---|
+//! | `system` | files, processes, cgroups, mounts, sockets, systemd |
+//! | `pki`, `storage` | keys, certificates and secrets; the traits for volumes, and copies of directories |
+//! | `network`, `telemetry`, `volumes` | TLS, WireGuard, BPF and ACME; logs and alerts; the real volumes |
+//! | `runtime` | containerd, containers and images |
+//! | `machine` | the real drivers of a node together, and their clean-up |
+//!
+//! Their names begin with this crate's, so the log filter `mill_drivers=debug` covers them.
 
-pub mod acme;
-pub mod bind_source;
-pub mod cdi;
-pub mod certificates;
-pub mod cgroups;
-pub mod clean_up;
-pub mod clock;
-pub mod cloud;
-pub mod containerd;
-pub mod containers;
-pub mod data_directory;
-pub mod datapath;
-pub mod disk;
 pub mod disk_survey;
-pub mod dns;
-pub mod dns_provider;
-mod error_chain;
-#[cfg(any(test, feature = "fakes"))]
+#[cfg(feature = "fakes")]
 pub mod fakes;
-mod files;
-pub mod gauges;
-pub mod handover;
-pub mod host;
-pub mod identity;
-pub mod images;
-pub mod ingress;
-pub mod launcher;
-pub mod leftovers;
-pub mod local_volumes;
-pub mod logs;
-pub mod machine;
-pub mod mesh;
-pub mod mesh_keys;
-pub mod mounts;
-pub mod net;
-mod netlink;
-pub mod node_directory;
 pub mod node_drivers;
-pub mod node_files;
-pub mod notify;
-pub mod plane_sockets;
-pub mod probes;
-pub mod process;
-pub mod random;
-pub mod records;
-mod retry_after;
-pub mod seal;
-pub mod ship;
-pub mod sockets;
-pub mod store;
-pub mod systemd;
-pub mod tree;
-mod trust;
-pub mod volumes;
-
-pub use error_chain::error_chain;
-pub use files::{NamedLocks, off_thread};
-pub use mill_local::{backup_file, docker};

@@ -7,29 +7,29 @@
 
 use std::sync::Arc;
 
-use crate::acme::Acme;
-use crate::cdi::Devices;
-use crate::clock::Clock;
-use crate::cloud::Cloud;
-use crate::containers::Containers;
-use crate::datapath::Datapath;
-use crate::disk::Disk;
-use crate::dns_provider::DnsRecords;
-use crate::gauges::Gauges;
-use crate::images::Images;
-use crate::launcher::Launcher;
-use crate::logs::Logs;
-use crate::mesh::Mesh;
-use crate::net::Net;
-use crate::notify::Notifier;
-use crate::probes::Probes;
-use crate::random::Random;
-use crate::records::Records;
-use crate::seal::Seal;
-use crate::ship::Shipper;
-use crate::sockets::Sockets;
-use crate::store::Stores;
-use crate::volumes::{EphemeralVolumes, Volumes};
+use mill_drivers_network::acme::Acme;
+use mill_drivers_network::datapath::Datapath;
+use mill_drivers_network::dns_provider::DnsRecords;
+use mill_drivers_network::mesh::Mesh;
+use mill_drivers_network::net::Net;
+use mill_drivers_network::probes::Probes;
+use mill_drivers_pki::seal::Seal;
+use mill_drivers_runtime::cdi::Devices;
+use mill_drivers_runtime::containers::Containers;
+use mill_drivers_runtime::images::Images;
+use mill_drivers_runtime::records::Records;
+use mill_drivers_storage::cloud::Cloud;
+use mill_drivers_storage::disk::Disk;
+use mill_drivers_storage::store::Stores;
+use mill_drivers_storage::volumes::{EphemeralVolumes, Volumes};
+use mill_drivers_system::clock::Clock;
+use mill_drivers_system::launcher::Launcher;
+use mill_drivers_system::random::Random;
+use mill_drivers_system::sockets::Sockets;
+use mill_drivers_telemetry::gauges::Gauges;
+use mill_drivers_telemetry::logs::Logs;
+use mill_drivers_telemetry::notify::Notifier;
+use mill_drivers_telemetry::ship::Shipper;
 
 /// All drivers of the daemon.
 #[derive(Clone)]

@@ -1,6 +1,6 @@
 //! The drivers that the command line needs: image builders and archives, backup files, directory trees, Git, packages, SSH and the terminal.
 //!
-//! They work on Linux, macOS and Windows. `mill-drivers` has those that only a node needs, and builds on these.
+//! They work on Linux, macOS and Windows. The crates in `src/drivers` have those that only a node needs, and build on these.
 
 pub mod backup_file;
 pub mod browser;

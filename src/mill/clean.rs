@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use mill_cli::ui::{Align, Colour, Table, Terminal, Ui, count};
 use mill_cli::{CleanArgs, CliError, DaemonArgs, Exit, NodeArgs};
-use mill_drivers::clean_up::{
+use mill_drivers_machine::clean_up::{
     CleanUp, CleanUpScope, Leftover, Leftovers, MachineSweep, RunningInstance, SweepError,
 };
-use mill_drivers::containers::managed_containerd::OwnError;
-use mill_drivers::error_chain;
-use mill_drivers::systemd::service_of;
+use mill_drivers_runtime::containers::managed_containerd::OwnError;
+use mill_drivers_system::error_chain;
+use mill_drivers_system::systemd::service_of;
 use mill_model::Timings;
 
 use crate::settings::{CONTAINERD_SOCKET, Containerd, DATA_DIR, DEV_DATA_DIR, NodeConfig};
@@ -19,7 +19,7 @@ use crate::settings::{CONTAINERD_SOCKET, Containerd, DATA_DIR, DEV_DATA_DIR, Nod
 /// Cleans this machine.
 pub(crate) async fn clean(ui: &mut Ui<'_>, args: &CleanArgs) -> Result<(), CliError> {
     let place = place(args)?;
-    if !mill_drivers::host::is_root() {
+    if !mill_drivers_system::host::is_root() {
         return Err(CliError::new(Exit::Failed, "nothing was removed")
             .because("removing containers, mounts and cgroups requires root")
             .hint("try again with sudo"));
@@ -171,7 +171,7 @@ fn render(left: &[Leftover], terminal: &Terminal) -> String {
 
 #[cfg(test)]
 mod tests {
-    use mill_drivers::clean_up::{FakeSweep, LeftoverKind};
+    use mill_drivers_machine::clean_up::{FakeSweep, LeftoverKind};
 
     use super::*;
     use crate::settings::{RunMode, Sources};

@@ -1,7 +1,7 @@
 //! Runs the commands that work on the machine of a node.
 
 use mill_cli::{CliError, Exit, NodeCommand, report, with_ui};
-use mill_drivers::store::WORKER_COMMAND;
+use mill_drivers_storage::store::WORKER_COMMAND;
 use mill_model::Timings;
 
 use crate::settings::{NodeConfig, PlaneConfig};
@@ -31,7 +31,7 @@ pub(crate) fn serve_store() -> Option<Exit> {
     if !std::env::args_os().skip(1).eq([WORKER_COMMAND]) {
         return None;
     }
-    mill_drivers::host::forbid_core_dumps();
-    mill_drivers::host::be_killed_first();
+    mill_drivers_system::host::forbid_core_dumps();
+    mill_drivers_system::host::be_killed_first();
     Some(if mill_store::serve(&Timings::default()).is_ok() { Exit::Ok } else { Exit::Failed })
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use mill_actors::kit::{ActorPath, Introspect};
-use mill_drivers::systemd::{NotifyState, ServiceManager};
+use mill_drivers_system::systemd::{NotifyState, ServiceManager};
 use mill_model::Timings;
 
 /// Turns that a tree has for a sign of life before the service manager loses its patience: a loaded machine may be

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::io;
 
 use bytes::Buf as _;
-use mill_drivers::store::Damage;
+use mill_drivers_storage::store::Damage;
 use pariter::IteratorExt as _;
 use rustic_core::jiff::Timestamp;
 use rustic_core::repofile::{BlobType, IndexBlob, IndexFile, IndexPack};

@@ -1,7 +1,7 @@
-//! Carries out requests to the backup store (`mill_drivers::store`), with `rustic_core` for restic's format.
+//! Carries out requests to the backup store (`mill_drivers_storage::store`), with `rustic_core` for restic's format.
 //!
 //! # Why
-//! - **Mill reads and writes the files itself** (`mill_drivers::tree`). The library follows links that a container swaps in, and
+//! - **Mill reads and writes the files itself** (`mill_drivers_storage::tree`). The library follows links that a container swaps in, and
 //!   only logs a file that it can't read or restore. Here that fails the task, and no snapshot is saved.
 //! - **The backends are Mill's own.** Those of `rustic_backend` bring OpenDAL, a second TLS stack and a second runtime.
 //! - **There are no locks,** so a backup never waits for another node, and works where files can't be deleted. A prune marks
@@ -28,7 +28,7 @@ use std::io::{self, BufRead as _, Write as _};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, mpsc};
 
-use mill_drivers::store::{StoreError, StoreTask, WorkerInput, WorkerLine};
+use mill_drivers_storage::store::{StoreError, StoreTask, WorkerInput, WorkerLine};
 use mill_model::Timings;
 
 /// The course of one task.
@@ -65,7 +65,7 @@ pub fn serve(timings: &Timings) -> io::Result<()> {
     let input: WorkerInput = serde_json::from_str(&line)?;
     // A client waits while the key is derived, and at a low priority a busy node would miss its deadline.
     if !matches!(input.request.task, StoreTask::Open { .. }) {
-        mill_drivers::host::lower_priority();
+        mill_drivers_system::host::lower_priority();
     }
     let (watch, (done, outcome)) = (Arc::new(Watch::default()), mpsc::channel());
     let (hung_up, seen, own) = (done.clone(), Arc::clone(&watch), timings.clone());

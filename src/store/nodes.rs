@@ -10,8 +10,10 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use mill_drivers::store::LeftOutList;
-use mill_drivers::tree::{Attributes, ChangeTimes, Entry, Kind, LeftOutFile, LeftOutFiles, OpenEntry, Walk};
+use mill_drivers_storage::store::LeftOutList;
+use mill_drivers_storage::tree::{
+    Attributes, ChangeTimes, Entry, Kind, LeftOutFile, LeftOutFiles, OpenEntry, Walk,
+};
 use rustic_core::jiff::Timestamp;
 use rustic_core::repofile::{Metadata, Node, NodeType};
 use rustic_core::{ReadSource, ReadSourceEntry, RusticResult};

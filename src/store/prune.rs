@@ -5,7 +5,7 @@
 use std::io;
 use std::time::Duration;
 
-use mill_drivers::store::{Damage, StoreError, summarize};
+use mill_drivers_storage::store::{Damage, StoreError, summarize};
 use rustic_core::jiff::Span;
 use rustic_core::repofile::KeyId;
 use rustic_core::{FileType, PruneOptions, RusticResult};

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mill_drivers::store::{
+use mill_drivers_storage::store::{
     Damage, StoreAccess, StoreAnswer, StoreError, StoreRequest, StoreTask, WorkerInput,
 };
 use pariter::IteratorExt as _;

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
 use bytes::Bytes as Blob;
-use mill_drivers::store::summarize;
-use mill_drivers::tree::{Entry, Kind, Ownership, PAGE_BYTES, TreeWriter};
+use mill_drivers_storage::store::summarize;
+use mill_drivers_storage::tree::{Entry, Kind, Ownership, PAGE_BYTES, TreeWriter};
 use mill_model::Bytes;
 use mill_model::text::space;
 use pariter::IteratorExt as _;

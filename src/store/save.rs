@@ -7,8 +7,8 @@
 use std::io;
 use std::sync::Arc;
 
-use mill_drivers::local_volumes::is_snapshot_intact;
-use mill_drivers::store::SaveSource;
+use mill_drivers_storage::store::SaveSource;
+use mill_drivers_volumes::is_snapshot_intact;
 use mill_model::backup::Snapshot;
 use rustic_core::repofile::{SnapshotFile, SnapshotId};
 use rustic_core::{BackupOptions, IndexedIdsStatus, Repository, RusticResult};

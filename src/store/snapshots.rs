@@ -17,7 +17,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use mill_drivers::store::StoreError;
+use mill_drivers_storage::store::StoreError;
 use mill_model::backup::{BackupRecord, SavedVolume, Snapshot, StatePosition, Subject};
 use mill_model::names::VolumeName;
 use mill_model::volume::ReplicaPath;

@@ -6,8 +6,8 @@ use mill_api::exec::{ExecAsk, ExecTold};
 use mill_api::logs::{LogLine, LogQuery};
 use mill_api::tasks::{SignalRequest, SpawnRequest, TaskState};
 use mill_api::{Api, ClientError, Code};
-use mill_drivers::clock::Clock as _;
-use mill_drivers::logs::{Stream, StreamName};
+use mill_drivers_system::clock::Clock as _;
+use mill_drivers_telemetry::logs::{Stream, StreamName};
 use mill_model::{NodeId, Timestamp};
 
 use super::machine::{TestNode, WEB};

@@ -5,7 +5,7 @@ use std::fs;
 use mill_api::client::StreamEvent;
 use mill_api::{Progress, Step};
 use mill_cli::Exit;
-use mill_drivers::images::ImageConfig;
+use mill_drivers_runtime::images::ImageConfig;
 use mill_model::{Bytes, ImageRef, Phase, VolumeId};
 
 use super::client::{Client, compose_nodes, run_test};

@@ -9,7 +9,7 @@ use mill_api::routes::{ExternalAccount, SetIssuer};
 use mill_api::tokens::CreateToken;
 use mill_api::trust::Trust;
 use mill_api::{Api, ClientError, Code, Token};
-use mill_drivers::clock::Clock as _;
+use mill_drivers_system::clock::Clock as _;
 use mill_model::{RoleName, Timestamp};
 
 use super::machine::{TestNode, WEB, timings};

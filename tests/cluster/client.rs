@@ -11,7 +11,7 @@ use std::time::Duration;
 use mill_api::tokens::CreateToken;
 use mill_cli::ui::Ui;
 use mill_cli::{Exit, Parsed, Shell};
-use mill_drivers::clock::Clock as _;
+use mill_drivers_system::clock::Clock as _;
 use mill_model::Timestamp;
 use tempfile::TempDir;
 use tokio::time::timeout;

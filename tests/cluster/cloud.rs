@@ -4,8 +4,8 @@ use mill_api::provider::{ProviderRequest, REMOVE, SET};
 use mill_api::secrets::Value;
 use mill_api::volumes::{RELEASE, ReleaseRequest};
 use mill_control::leader::availability::Layout;
-use mill_drivers::cloud::FakeCloud;
-use mill_drivers::volumes::Volumes as _;
+use mill_drivers_storage::cloud::FakeCloud;
+use mill_drivers_storage::volumes::Volumes as _;
 use mill_model::cloud::{ProviderName, Server, ServerListing};
 use mill_model::{Bytes, SecretBox};
 

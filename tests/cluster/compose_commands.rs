@@ -2,7 +2,7 @@
 
 use mill_api::tokens::CreateToken;
 use mill_cli::Exit;
-use mill_drivers::containers::{ExecOutcome, Script};
+use mill_drivers_runtime::containers::{ExecOutcome, Script};
 use mill_model::RoleName;
 
 use super::client::{Client, only_node, run_test};

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use mill_api::transfers::ALL_REPLACED;
 use mill_cli::Exit;
-use mill_drivers::volumes::ReplacedCopies as _;
+use mill_drivers_storage::volumes::ReplacedCopies as _;
 use mill_model::VolumeId;
 use mill_model::limits::REPLACED_KEPT_FOR;
 

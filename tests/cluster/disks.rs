@@ -3,7 +3,7 @@
 use mill_api::ApiError;
 use mill_api::client::ClientError;
 use mill_api::deploys::{DeployState, ServiceOutcome};
-use mill_drivers::disk::Fault;
+use mill_drivers_storage::disk::Fault;
 use mill_model::Timings;
 use tokio::time::Instant;
 

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use mill_api::domains::{ADD, DomainRequest};
 use mill_api::routes::{DnsAccount, SetIssuer};
 use mill_cli::Exit;
-use mill_drivers::dns_provider::FakeDnsRecords;
+use mill_drivers_network::dns_provider::FakeDnsRecords;
 use mill_model::issuer::DnsProvider;
 
 use super::client::{Client, compose_nodes, run_test};

@@ -1,7 +1,7 @@
 //! Tests that a node reports what it runs out of, and that a lack of it stops nothing that runs.
 
 use mill_cli::Exit;
-use mill_drivers::gauges::{Gauge, Resource};
+use mill_drivers_telemetry::gauges::{Gauge, Resource};
 
 use super::client::{Client, compose_nodes, only_node, run_test};
 use super::standbys::problem;

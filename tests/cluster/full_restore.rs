@@ -4,7 +4,7 @@ use std::fs;
 
 use mill_api::backups::{REQUEST, STORE};
 use mill_api::recovery::{RestoreRequest, RestoreVolumes};
-use mill_drivers::containers::Script;
+use mill_drivers_runtime::containers::Script;
 use tempfile::TempDir;
 use tokio::time::sleep;
 

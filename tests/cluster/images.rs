@@ -4,7 +4,7 @@ use mill_api::images::{BlobPosition, Image, PushRequest};
 use mill_api::nodes::RemoveQuery;
 use mill_api::{Api, ClientError, Code};
 use mill_cli::Exit;
-use mill_drivers::images::Blob;
+use mill_drivers_runtime::images::Blob;
 use mill_model::{ImageId, Workload};
 
 use super::client::{Client, run_test};

@@ -5,7 +5,7 @@ use std::fs;
 use mill_api::tokens::CreateToken;
 use mill_api::transfers::BEGIN;
 use mill_cli::Exit;
-use mill_drivers::containers::Script;
+use mill_drivers_runtime::containers::Script;
 use mill_model::RoleName;
 
 use super::backups::{back_up, set_store};

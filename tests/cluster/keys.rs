@@ -6,8 +6,8 @@ use std::path::Path;
 use mill_api::Api;
 use mill_api::nodes::RemoveQuery;
 use mill_api::routes::{ExternalAccount, SetIssuer};
-use mill_drivers::mesh_keys::MeshKeys;
-use mill_drivers::seal::{ClusterKey, ClusterSeal, Seal as _, SealError, open_for_node};
+use mill_drivers_pki::mesh_keys::MeshKeys;
+use mill_drivers_pki::seal::{ClusterKey, ClusterSeal, Seal as _, SealError, open_for_node};
 use mill_fsm::Cluster;
 use mill_model::{NodeName, Roles, SecretBox, SecretId, Timings};
 

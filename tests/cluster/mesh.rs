@@ -6,8 +6,8 @@ use std::net::IpAddr;
 use mill_api::certs::RotateCa;
 use mill_api::daemon::InitRequest;
 use mill_api::nodes::RemoveQuery;
-use mill_drivers::mesh::MeshSpec;
-use mill_drivers::net::FakeNet;
+use mill_drivers_network::mesh::MeshSpec;
+use mill_drivers_network::net::FakeNet;
 use mill_model::MeshPublicKey;
 
 use super::leaving::is_nobody;

@@ -7,7 +7,7 @@ use std::time::SystemTime;
 
 use mill_api::tokens::CreateToken;
 use mill_cli::Exit;
-use mill_drivers::containers::Launch;
+use mill_drivers_runtime::containers::Launch;
 use mill_model::RoleName;
 
 use super::backups::set_store;

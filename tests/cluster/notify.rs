@@ -2,8 +2,8 @@
 
 use mill_api::notify::{ADD, LIST, ReceiverRequest, TEST};
 use mill_api::secrets::Value;
-use mill_drivers::notify::FakeNotifier;
-use mill_drivers::seal::ClusterSeal;
+use mill_drivers_pki::seal::ClusterSeal;
+use mill_drivers_telemetry::notify::FakeNotifier;
 use mill_model::SecretBox;
 
 use super::test_cluster::TestCluster;

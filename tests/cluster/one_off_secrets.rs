@@ -2,7 +2,7 @@
 
 use mill_api::tokens::CreateToken;
 use mill_cli::Exit;
-use mill_drivers::containers::Script;
+use mill_drivers_runtime::containers::Script;
 use mill_model::RoleName;
 
 use super::client::{Client, only_node, run_test};
@@ -16,7 +16,7 @@ const COMPOSE: &str = "services:
 
 /// Returns the image and the password of each container that has started.
 fn passwords(node: &TestNode) -> Vec<String> {
-    let describe = |launch: mill_drivers::containers::Launch| {
+    let describe = |launch: mill_drivers_runtime::containers::Launch| {
         let (_, password) = launch.env.iter().find(|(name, _)| name == "DB_PASSWORD").unwrap();
         format!("{}={password}", launch.image.repository)
     };

@@ -4,8 +4,8 @@ use std::fs;
 
 use mill_api::tokens::CreateToken;
 use mill_cli::Exit;
-use mill_drivers::images::ImageConfig;
-use mill_drivers::volumes::Volumes as _;
+use mill_drivers_runtime::images::ImageConfig;
+use mill_drivers_storage::volumes::Volumes as _;
 use mill_model::{RoleName, Timestamp};
 
 use super::backups::set_store;

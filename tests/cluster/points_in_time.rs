@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use mill_api::backups::LIST;
 use mill_cli::Exit;
-use mill_drivers::clock::Clock as _;
-use mill_drivers::containers::Script;
+use mill_drivers_runtime::containers::Script;
+use mill_drivers_system::clock::Clock as _;
 use mill_model::VolumeId;
 use tempfile::TempDir;
 

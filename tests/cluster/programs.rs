@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use mill_drivers::fakes::Fakes;
-use mill_drivers::mesh::FakeMesh;
-use mill_drivers::probes::Answer;
+use mill_drivers_network::mesh::FakeMesh;
+use mill_drivers_network::probes::Answer;
 use mill_model::ContainerName;
 use tokio::time::Instant;
 

@@ -3,7 +3,7 @@
 use mill_api::services::Readiness;
 use mill_api::tokens::CreateToken;
 use mill_cli::Exit;
-use mill_drivers::containers::Script;
+use mill_drivers_runtime::containers::Script;
 use mill_model::RoleName;
 
 use super::client::{Client, only_node, run_test};

@@ -5,9 +5,9 @@
 
 use mill_api::client::ClientError;
 use mill_api::deploys::Deploy;
-use mill_drivers::containers::Script;
-use mill_drivers::disk::Fault;
-use mill_drivers::random::{Random as _, SeededRandom};
+use mill_drivers_runtime::containers::Script;
+use mill_drivers_storage::disk::Fault;
+use mill_drivers_system::random::{Random as _, SeededRandom};
 use mill_model::{ContainerName, DeployId, Workload};
 
 use super::machine::{TestNode, WEB};
@@ -145,7 +145,8 @@ impl FaultScenario {
     async fn tell(&mut self, trouble: Trouble) {
         use Trouble::*;
         let fakes = self.machine.fakes.clone();
-        self.told.push(format!("{trouble:?} at {} ms", mill_drivers::clock::Clock::now(&fakes.clock).0));
+        self.told
+            .push(format!("{trouble:?} at {} ms", mill_drivers_system::clock::Clock::now(&fakes.clock).0));
         match trouble {
             Deploy | DeployMore | DeployBad | Scale | Restart | Rollback | Cancel | Undeploy => {
                 let refused = self.ask(trouble).await.err();

@@ -4,9 +4,9 @@ use std::fs;
 
 use mill_api::tokens::CreateToken;
 use mill_cli::Exit;
-use mill_drivers::clock::Clock as _;
-use mill_drivers::containers::{Launch, Script};
-use mill_drivers::probes::Answer;
+use mill_drivers_network::probes::Answer;
+use mill_drivers_runtime::containers::{Launch, Script};
+use mill_drivers_system::clock::Clock as _;
 use mill_model::limits::BUDGETED_MEMORY;
 use mill_model::{Bytes, Phase, ProjectName, RoleName, Workload};
 use serde_json::json;

@@ -1,7 +1,7 @@
 //! Tests a whole application that starts again on other nodes.
 
 use mill_cli::Exit;
-use mill_drivers::containers::Script;
+use mill_drivers_runtime::containers::Script;
 use mill_model::{Phase, Timestamp};
 
 use super::client::{Client, compose_nodes, run_test};

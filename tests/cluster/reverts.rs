@@ -2,8 +2,8 @@
 
 use mill_api::backups::REQUEST;
 use mill_api::volumes;
-use mill_drivers::containers::Script;
-use mill_drivers::disk::FakeDisk;
+use mill_drivers_runtime::containers::Script;
+use mill_drivers_storage::disk::FakeDisk;
 
 use super::backups::{back_up, deploy, set_store};
 use super::machine::{TestNode, WEB};

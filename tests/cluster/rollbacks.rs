@@ -1,7 +1,7 @@
 //! Tests what a rollback returns, and what it keeps.
 
 use mill_cli::Exit;
-use mill_drivers::containers::Launch;
+use mill_drivers_runtime::containers::Launch;
 
 use super::client::{Client, only_node, run_test};
 use super::machine::TestNode;

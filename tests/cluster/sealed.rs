@@ -4,7 +4,7 @@ use mill_api::daemon::InitRequest;
 use mill_api::nodes::RemoveQuery;
 use mill_api::seal::{UNSEAL, UnsealRequest};
 use mill_api::secrets::Value;
-use mill_drivers::seal::{ClusterSeal, Seal as _};
+use mill_drivers_pki::seal::{ClusterSeal, Seal as _};
 use mill_model::{SecretBox, SecretId};
 
 use super::machine::TestNode;

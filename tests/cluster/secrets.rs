@@ -2,7 +2,7 @@
 
 use mill_api::Api;
 use mill_api::deploys::{DeployState, ServiceOutcome};
-use mill_drivers::containers::Launch;
+use mill_drivers_runtime::containers::Launch;
 use mill_fsm::Cluster;
 use mill_model::{Phase, ProjectName, SecretBox, SecretId};
 

@@ -2,9 +2,9 @@
 
 use mill_api::secrets::Value;
 use mill_api::shipping::{GET, REMOVE, SET, ShippingRequest};
-use mill_drivers::logs::{Stream, StreamName};
-use mill_drivers::seal::ClusterSeal;
-use mill_drivers::ship::ShipError;
+use mill_drivers_pki::seal::ClusterSeal;
+use mill_drivers_telemetry::logs::{Stream, StreamName};
+use mill_drivers_telemetry::ship::ShipError;
 use mill_model::{Incarnation, SecretBox};
 
 use super::test_cluster::TestCluster;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use mill_drivers::containers::Script;
+use mill_drivers_runtime::containers::Script;
 use mill_model::{Failure, Phase};
 
 use super::machine::TestNode;

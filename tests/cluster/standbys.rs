@@ -10,8 +10,8 @@ use mill_api::transfers::{
     BEGIN, DELETE_REPLACED, REPLACED, REVERT, RevertRequest, TransferKind, TransferRequest, TransferState,
 };
 use mill_api::{Api, ClientError, volumes};
-use mill_drivers::images::Images as _;
-use mill_drivers::volumes::StandbyCopies as _;
+use mill_drivers_runtime::images::Images as _;
+use mill_drivers_storage::volumes::StandbyCopies as _;
 use mill_model::NodeName;
 
 use super::test_cluster::TestCluster;

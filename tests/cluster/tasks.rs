@@ -1,7 +1,7 @@
 //! Tasks over a whole node: run once, killed, and timed out by the node however often its daemon dies.
 
 use mill_api::tasks::{SpawnRequest, Task, TaskState};
-use mill_drivers::clock::Clock as _;
+use mill_drivers_system::clock::Clock as _;
 use mill_model::{ContainerName, Incarnation};
 
 use super::machine::TestNode;

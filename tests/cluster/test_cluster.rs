@@ -7,8 +7,8 @@ use mill_api::daemon::InitRequest;
 use mill_api::join::{JoinCluster, JoinedCluster};
 use mill_api::tokens::CreateToken;
 use mill_api::{ClientError, Token};
-use mill_drivers::clock::Clock as _;
-use mill_drivers::net::FakeNetwork;
+use mill_drivers_network::net::FakeNetwork;
+use mill_drivers_system::clock::Clock as _;
 use mill_fsm::Cluster;
 use mill_model::{Labels, NodeId, Phase, RoleName, Roles, Timestamp};
 

@@ -14,8 +14,8 @@ use mill_api::transfers::{
     TransferState, UPLOAD, UploadQuery,
 };
 use mill_api::{Api, volumes};
-use mill_drivers::tree::{Walk, archive};
-use mill_drivers::volumes::ReplacedCopies as _;
+use mill_drivers_storage::tree::{Walk, archive};
+use mill_drivers_storage::volumes::ReplacedCopies as _;
 use mill_model::limits::REPLACED_KEPT_FOR;
 use mill_model::{Bytes, NodeName, RoleName};
 

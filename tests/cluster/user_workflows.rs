@@ -1,7 +1,7 @@
 //! Tests the actions of a user and the automatic actions of a node.
 
 use mill_api::deploys::{DeployState, ServiceOutcome};
-use mill_drivers::containers::Script;
+use mill_drivers_runtime::containers::Script;
 use mill_model::{ContainerName, Incarnation, Phase};
 
 use super::machine::{TestNode, WEB};

@@ -6,8 +6,8 @@ use mill_api::nodes::RemoveQuery;
 use mill_api::transfers::{BEGIN, TransferKind, TransferRequest};
 use mill_api::volumes::{DELETE, GET, RESET};
 use mill_api::{ClientError, Code};
-use mill_drivers::cgroups::Freezer as _;
-use mill_drivers::containers::Containers as _;
+use mill_drivers_runtime::containers::Containers as _;
+use mill_drivers_system::cgroups::Freezer as _;
 use mill_model::{VolumeId, Workload};
 
 use super::leaving::is_nobody;

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use mill_api::tokens::CreateToken;
 use mill_cli::Exit;
-use mill_drivers::containers::Script;
-use mill_drivers::logs::{Logs as _, Stream, StreamName};
+use mill_drivers_runtime::containers::Script;
+use mill_drivers_telemetry::logs::{Logs as _, Stream, StreamName};
 use mill_model::limits::REPLACED_KEPT_FOR;
 use mill_model::{ContainerName, RoleName};
 use tempfile::TempDir;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use mill_api::nodes::NodeState;
 use mill_api::top::{Spent, Top, TopAlloc, TopNode};
-use mill_drivers::cgroups::{Account, Cgroups, Usage};
+use mill_drivers_system::cgroups::{Account, Cgroups, Usage};
 use mill_model::{AllocId, Bytes, Millicores, NodeName, Phase, Resources, Timestamp, Workload};
 
 type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;

@@ -17,9 +17,9 @@ use mill_actors::raft::{Args, Msg, PublishedState, Raft};
 use mill_actors::rpc::Peers;
 use mill_control::leader::{DownNodes, LeaderInput, decide};
 use mill_control::prefetch::PrefetchTracker;
-use mill_drivers::clock::{Clock as _, SystemClock};
-use mill_drivers::disk::{Disk as _, RealDisk};
-use mill_drivers::net::FakeNet;
+use mill_drivers_network::net::FakeNet;
+use mill_drivers_storage::disk::{Disk as _, RealDisk};
+use mill_drivers_system::clock::{Clock as _, SystemClock};
 use mill_fsm::{Cluster, Command, DeployKind, Entry};
 use mill_model::node::NodeFacts;
 use mill_model::{

@@ -10,7 +10,7 @@ use crate::shell::{CommandError, PathContext as _, Shell, say};
 use crate::workspace::Workspace;
 
 /// Folder and files of the BPF source.
-const FOLDER: &str = "src/drivers/datapath";
+const FOLDER: &str = "src/drivers/network/datapath";
 const SOURCES: [&str; 6] = ["mill.bpf.c", "network.bpf.c", "bpf.h", "shared.h", "packet.h", "flows.h"];
 const OBJECTS: [&str; 2] = ["mill.bpf.o", "network.bpf.o"];
 

@@ -1,7 +1,7 @@
 //! Images that come before the allocs that need them.
 
 use mill_control::prefetch::{PrefetchPlan, PrefetchState, PrefetchStatus};
-use mill_drivers::images::PullError;
+use mill_drivers_runtime::images::PullError;
 use mill_model::{ImageRef, limits};
 
 use super::*;

@@ -1,11 +1,11 @@
 //! Whole lives of one alloc.
 
-use mill_drivers::containers::{ExecOutcome, StartError};
-use mill_drivers::images::PullError;
-use mill_drivers::probes::Answer;
-use mill_drivers::records::Records as _;
-use mill_drivers::sockets::{Listener, SocketHolder};
-use mill_drivers::volumes::VolumeError;
+use mill_drivers_network::probes::Answer;
+use mill_drivers_runtime::containers::{ExecOutcome, StartError};
+use mill_drivers_runtime::images::PullError;
+use mill_drivers_runtime::records::Records as _;
+use mill_drivers_storage::volumes::VolumeError;
+use mill_drivers_system::sockets::{Listener, SocketHolder};
 use mill_model::spec::{VolumeKind, VolumeMount};
 
 use super::*;

@@ -1,7 +1,7 @@
-use mill_drivers::containers::Launch;
-use mill_drivers::datapath::{Mapping, Pair};
-use mill_drivers::images::ImageConfig;
-use mill_drivers::probes::Answer;
+use mill_drivers_network::datapath::{Mapping, Pair};
+use mill_drivers_network::probes::Answer;
+use mill_drivers_runtime::containers::Launch;
+use mill_drivers_runtime::images::ImageConfig;
 use mill_model::ports::Protocol;
 
 use super::*;

@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use mill_alloc::{Assignment, Kind, LastReported};
 use mill_control::dispatch::Outcome;
-use mill_drivers::clock::Clock as _;
-use mill_drivers::containers::Script;
 use mill_drivers::fakes::Fakes;
+use mill_drivers_runtime::containers::Script;
+use mill_drivers_system::clock::Clock as _;
 use mill_fsm::Cluster;
 use mill_model::ports::{Port, Protocol};
 use mill_model::spec::{ContainerSpec, HealthCheck, Probe, Stop};
@@ -174,7 +174,7 @@ impl TestAgent {
             oom_kills: watch::channel(Arc::default()).1,
             mounts: Default::default(),
             private_paths: vec![],
-            build_caches: mill_drivers::images::BuildCaches::in_directory("/nonexistent".as_ref()),
+            build_caches: mill_drivers_runtime::images::BuildCaches::in_directory("/nonexistent".as_ref()),
             volumes: Arc::default(),
             confirmations: Default::default(),
             catch_up: Arc::new(|| Box::pin(async { true })),
@@ -279,7 +279,7 @@ impl TestAgent {
     }
 
     /// The program listens on `port` and answers so.
-    fn listens(&self, incarnation: u32, port: u16, answer: Option<mill_drivers::probes::Answer>) {
+    fn listens(&self, incarnation: u32, port: u16, answer: Option<mill_drivers_network::probes::Answer>) {
         self.fakes.sockets.close(port);
         if answer.is_some() {
             self.fakes.sockets.container_listens(&container(incarnation), port);
@@ -337,7 +337,7 @@ impl Machine for Fakes {
     }
 
     async fn images_stored(&self) -> usize {
-        use mill_drivers::images::Images as _;
+        use mill_drivers_runtime::images::Images as _;
         self.images.list().await.unwrap().len()
     }
 }

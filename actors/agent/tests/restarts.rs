@@ -1,6 +1,6 @@
 //! The daemon, or one actor, dies in each phase of a life; containers never do.
 
-use mill_drivers::probes::Answer;
+use mill_drivers_network::probes::Answer;
 
 use super::*;
 

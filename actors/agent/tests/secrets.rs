@@ -1,7 +1,7 @@
 //! Tests that a container gets the secrets that its deploy pinned, at its start, and that they reach nothing else.
 
-use mill_drivers::containers::{ExecOutcome, StartError};
-use mill_drivers::seal::Seal as _;
+use mill_drivers_pki::seal::Seal as _;
+use mill_drivers_runtime::containers::{ExecOutcome, StartError};
 use mill_fsm::{Command, Entry};
 use mill_model::node::NodeFacts;
 use mill_model::spec::{EnvVar, SecretFile};

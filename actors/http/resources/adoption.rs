@@ -8,10 +8,10 @@ use mill_api::adoption::{self, DockerProject, PrefetchRequest, PrefetchResult, R
 use mill_api::endpoint::EmptyAnswer;
 use mill_api::names::in_mill;
 use mill_api::{ApiError, Code};
-use mill_drivers::docker::networks::Networks;
-use mill_drivers::docker::{self, DockerError};
-use mill_drivers::error_chain;
+use mill_drivers_system::error_chain;
 use mill_fsm::{Cluster, Command, DataCommand};
+use mill_local::docker::networks::Networks;
+use mill_local::docker::{self, DockerError};
 use mill_model::adoption::{ADOPTIONS_BYTES_MAX, AdoptionStage};
 use mill_model::limits::PATH_BYTES_MAX;
 use mill_model::node::NodeFacts;

@@ -14,12 +14,15 @@ use mill_api::endpoint::EmptyAnswer;
 use mill_api::secrets::Value;
 use mill_api::{ApiError, ClientError, Code};
 use mill_control::backups::{History, Trouble, is_wanted, series, set_of, state_due, troubles};
-use mill_drivers::backup_file::StateKey;
-use mill_drivers::store::{self, CLIENT_RETRY_TIME, Location, S3Login, StoreAccess, StoreError, StoreTask};
-use mill_drivers::{error_chain, off_thread};
+use mill_drivers_storage::store::{
+    self, CLIENT_RETRY_TIME, Location, S3Login, StoreAccess, StoreError, StoreTask,
+};
+use mill_drivers_system::error_chain;
+use mill_drivers_system::files::off_thread;
 use mill_fsm::backup::{BackupStore, StoreStatus};
 use mill_fsm::level::{BACKUP_SETS, TRANSFERS};
 use mill_fsm::{Cluster, DataCommand, DataRefusal};
+use mill_local::backup_file::StateKey;
 use mill_model::backup::{Snapshot, Subject, find};
 use mill_model::text::short_id;
 use mill_model::{ProjectName, SecretBox, Timestamp, VolumeId};

@@ -9,8 +9,10 @@ use mill_api::builders::{self, BlobImport, BuilderRequest, INPUTS, SCRIPT, conte
 use mill_api::images::BlobEnd;
 use mill_api::tasks::Task;
 use mill_api::{ApiError, Code};
-use mill_drivers::images::BlobStore;
-use mill_drivers::{error_chain, off_thread, tree};
+use mill_drivers_runtime::images::BlobStore;
+use mill_drivers_storage::tree;
+use mill_drivers_system::error_chain;
+use mill_drivers_system::files::off_thread;
 use mill_fsm::{Cluster, Node};
 use mill_model::builder::CACHE_PATH;
 use mill_model::grant::Grant;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use mill_api::certs::{self, Certificate, Owner, RotateCa, RotatedCa};
 use mill_api::trust::{Fingerprint, Trust};
 use mill_api::{ApiError, Code};
-use mill_drivers::certificates::Validity;
+use mill_drivers_pki::certificates::Validity;
 use mill_fsm::{Command, KeyRotation};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;

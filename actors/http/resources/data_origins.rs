@@ -1,7 +1,7 @@
 //! Gives the copies of a restore or a revert their origins, and keeps a copy that isn't cleaned from being served or read.
 
 use mill_api::{ApiError, Code};
-use mill_drivers::volumes::ReplacedCopy;
+use mill_drivers_storage::volumes::ReplacedCopy;
 use mill_fsm::Cluster;
 use mill_fsm::anonymous::VolumeOwner;
 use mill_fsm::data_origin::DataOrigin;

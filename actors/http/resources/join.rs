@@ -6,7 +6,7 @@ use mill_api::join::{self, Admitted, JoinRequest};
 use mill_api::secrets::Value;
 use mill_api::trust::SERVER_NAME;
 use mill_api::{ApiError, Code};
-use mill_drivers::certificates::{ClusterKeys, Subject, TlsPublicKey};
+use mill_drivers_pki::certificates::{ClusterKeys, Subject, TlsPublicKey};
 use mill_fsm::level::{MESH_KEYS, ROTATED_KEYS};
 use mill_fsm::{Admission, Cluster, Command, CommandOutput};
 use mill_model::container_network::RANGE_PREFIXES;

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use mill_api::images::MissingBlob;
 use mill_api::layers::{self, FoundLayers, LayerQuery, LayerSignature, PatchRequest, PatchState};
 use mill_api::{ApiError, Code};
-use mill_drivers::images::{Blob, BlobStore, LayerMatches, Patch};
+use mill_drivers_runtime::images::{Blob, BlobStore, LayerMatches, Patch};
 use mill_model::limits::IMAGE_LAYERS_MAX;
 use mill_model::{BaseLayer, ProjectName};
 

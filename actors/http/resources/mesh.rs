@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use mill_api::mesh::{self, Carrier, Mesh, MeshLink};
-use mill_drivers::mesh::{MeshBackend, PeerState};
+use mill_drivers_network::mesh::{MeshBackend, PeerState};
 use mill_model::MeshPeer;
 
 use crate::router::{Answer, Call, Router};

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use mill_api::routes::{self, PortState, PortStatus};
-use mill_drivers::ingress::PortOutcome;
+use mill_drivers_network::ingress::PortOutcome;
 use mill_fsm::Cluster;
 use mill_model::ProjectName;
 use mill_model::node::NodeFacts;

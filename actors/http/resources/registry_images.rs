@@ -2,8 +2,8 @@
 
 use mill_api::images::{self, Lookup, LookupQuery, Presence};
 use mill_api::{ApiError, Code};
-use mill_drivers::error_chain;
-use mill_drivers::images::PullError;
+use mill_drivers_runtime::images::PullError;
+use mill_drivers_system::error_chain;
 use mill_model::{ProjectName, ProjectSpec, ServiceSpec};
 use tokio::time::timeout;
 

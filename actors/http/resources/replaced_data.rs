@@ -10,8 +10,8 @@ use mill_api::transfers::{
 };
 use mill_api::{ApiError, Code};
 use mill_control::leader::transfers::new_transfer;
-use mill_drivers::error_chain;
-use mill_drivers::volumes::{ReplacedCopy, VolumeError};
+use mill_drivers_storage::volumes::{ReplacedCopy, VolumeError};
+use mill_drivers_system::error_chain;
 use mill_fsm::transfer::{TransferKind, TransferStep};
 use mill_fsm::volume_kind::Operation;
 use mill_fsm::{Cluster, Command, DataCommand, Rejected};

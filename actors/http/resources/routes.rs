@@ -6,7 +6,7 @@ use mill_api::routes::{self, HostCertificate, HostRoute, OrderFailure, RouteTraf
 use mill_api::{ApiError, Code};
 use mill_control::certificates::{exemption, renewed_at};
 use mill_control::ingress;
-use mill_drivers::seal::Seal;
+use mill_drivers_pki::seal::Seal;
 use mill_fsm::Cluster;
 use mill_model::route::{ANY_HOST, PublishedPort, wildcard_above};
 use mill_model::{ProjectSpec, ServiceSpec, basic_auth};

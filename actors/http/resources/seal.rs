@@ -2,8 +2,8 @@
 
 use mill_api::seal::{self, SealStatus, Shares, SplitRequest, UnsealRequest};
 use mill_api::{ApiError, Code};
-use mill_drivers::error_chain;
-use mill_drivers::seal::{RootKeyStore, UnsealError};
+use mill_drivers_pki::seal::{RootKeyStore, UnsealError};
+use mill_drivers_system::error_chain;
 use mill_fsm::{Author, Command};
 use tracing::warn;
 

@@ -13,8 +13,8 @@ use mill_api::secrets::{
     self, Rolled, Secret, SecretHistory, SecretSet, SecretUse, SetRequest, Value, ValueQuery, Version,
 };
 use mill_api::{ApiError, Code};
-use mill_drivers::error_chain;
-use mill_drivers::seal::{Seal, SealError};
+use mill_drivers_pki::seal::{Seal, SealError};
+use mill_drivers_system::error_chain;
 use mill_fsm::{
     Author, Cluster, Command, CommandOutput, DeployKind, Outcome, Project, Rejected, SecretVersion,
 };

@@ -3,8 +3,8 @@
 use mill_api::allocs::{self, Alloc};
 use mill_api::tasks::{self, SignalRequest, Task};
 use mill_api::{ApiError, Code};
-use mill_drivers::containers::{Signal, UnknownSignal};
-use mill_drivers::error_chain;
+use mill_drivers_runtime::containers::{Signal, UnknownSignal};
+use mill_drivers_system::error_chain;
 use mill_fsm::Command;
 use mill_model::{AllocId, ContainerName};
 

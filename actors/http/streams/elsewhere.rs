@@ -8,7 +8,7 @@ use futures::stream::{BoxStream, unfold};
 use mill_api::client::StreamEvent;
 use mill_api::logs::{LogChunk, LogQuery, LogStream};
 use mill_api::{Api, ApiError, ClientError};
-use mill_drivers::logs::{Chunk, LogError, Stream};
+use mill_drivers_telemetry::logs::{Chunk, LogError, Stream};
 use mill_model::{AllocId, Incarnation, NodeId};
 use tokio::time::sleep;
 

@@ -19,7 +19,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use mill_api::exec::{self, ERRORS, ExecAsk, ExecTold, INPUT, OUTPUT, PROTOCOL, TerminalSize, message};
 use mill_api::{ApiError, Code};
-use mill_drivers::containers::{
+use mill_drivers_runtime::containers::{
     ContainerError, ExecControl, ExecHandle, ExecOverrides, ExecRequest, ExecSession, Input, Output, Size,
 };
 use mill_fsm::Command;
@@ -178,7 +178,7 @@ fn refused(alloc: &AllocId, error: &ContainerError, has_tools: bool) -> ExecTold
         _ => (Code::Unavailable, None, "`mill doctor` on its node looks for the cause"),
     };
     let refusal = ApiError::new(code, format!("failed to run the command in {alloc}"));
-    let refusal = refusal.because(mill_drivers::error_chain(error)).hint(hint);
+    let refusal = refusal.because(mill_drivers_system::error_chain(error)).hint(hint);
     ExecTold::Failed { error: refusal, code: exit }
 }
 
@@ -329,7 +329,7 @@ fn last_word(outcome: Outcome) -> ExecTold {
     };
     match outcome {
         Some(Ok(code)) => ExecTold::Ended { code },
-        Some(Err(error)) => lost(mill_drivers::error_chain(&error)),
+        Some(Err(error)) => lost(mill_drivers_system::error_chain(&error)),
         None => lost("the daemon lost track of the process".to_owned()),
     }
 }

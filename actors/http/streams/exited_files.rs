@@ -5,9 +5,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use mill_actors::volumes::open_data;
-use mill_drivers::tree::{self, Walk};
-use mill_drivers::volumes::MountedVolume;
-use mill_drivers::{error_chain, off_thread};
+use mill_drivers_storage::tree::{self, Walk};
+use mill_drivers_storage::volumes::MountedVolume;
+use mill_drivers_system::error_chain;
+use mill_drivers_system::files::off_thread;
 use mill_fsm::{Alloc, Cluster};
 use mill_model::VolumeId;
 

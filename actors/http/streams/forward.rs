@@ -8,7 +8,7 @@ use axum::response::Response;
 use mill_api::exec::{self, ForwardQuery, PROTOCOL};
 use mill_api::{ApiError, Code};
 use mill_control::services::unmapped_address;
-use mill_drivers::containers::{Containers, ExecSession};
+use mill_drivers_runtime::containers::{Containers, ExecSession};
 use mill_fsm::{Alloc, Cluster, Command, Runnable};
 use mill_model::ports::{MappedPort, Protocol};
 use mill_model::{ContainerName, ContainerSpec};

@@ -12,7 +12,7 @@ use mill_actors::secrets::redactor_of;
 use mill_api::logs::{self, LogChunk, LogLine, LogQuery, LogStream, RetainedQuery};
 use mill_api::sse::BYTES_CONTENT_TYPE;
 use mill_api::{ApiError, Code};
-use mill_drivers::logs::{Chunk, LogError, Pattern, Query, Runs, Stream};
+use mill_drivers_telemetry::logs::{Chunk, LogError, Pattern, Query, Runs, Stream};
 use mill_fsm::{Alloc, Cluster};
 use mill_model::limits::{LOG_TAIL_CHARS_MAX, LOG_TAIL_LINES, LOG_TEXT_BYTES_MAX};
 use mill_model::{AllocId, Incarnation, RetainedLog, Timestamp, Workload};

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
 use futures::{Stream, StreamExt as _};
-use mill_drivers::logs::{Chunk, LogError};
+use mill_drivers_telemetry::logs::{Chunk, LogError};
 use mill_model::{AllocId, Timestamp};
 use tokio::time::Instant;
 
@@ -364,7 +364,7 @@ mod tests {
     use std::convert::identity;
 
     use futures::stream::{self, BoxStream};
-    use mill_drivers::logs::Stream as LogStream;
+    use mill_drivers_telemetry::logs::Stream as LogStream;
     use mill_model::Incarnation;
     use tokio::sync::mpsc;
     use tokio_stream::wrappers::UnboundedReceiverStream;

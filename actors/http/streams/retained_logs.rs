@@ -5,7 +5,7 @@ use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
 use mill_api::logs::{self, LogQuery, RetainedQuery};
 use mill_api::{ApiError, Code};
-use mill_drivers::logs::{Chunk, LogError, Query};
+use mill_drivers_telemetry::logs::{Chunk, LogError, Query};
 use mill_fsm::Node;
 use mill_model::{NodeId, NodeName, RetainedLog};
 use tokio::time::timeout;

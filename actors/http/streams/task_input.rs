@@ -6,7 +6,7 @@ use axum::extract::Request;
 use axum::response::Response;
 use mill_api::exec::PROTOCOL;
 use mill_api::{ApiError, Code, tasks};
-use mill_drivers::error_chain;
+use mill_drivers_system::error_chain;
 use mill_fsm::{Cluster, Command};
 use mill_model::spec::ContainerOptions;
 use mill_model::{AllocId, ContainerName};

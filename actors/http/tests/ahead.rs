@@ -4,7 +4,7 @@
 use mill_api::client::EventStream;
 use mill_api::progress::{Outcome, Progress, Step};
 use mill_control::prefetch::{PrefetchReport, PrefetchState, PrefetchStatus};
-use mill_drivers::images::{Layer, Progress as Pull};
+use mill_drivers_runtime::images::{Layer, Progress as Pull};
 use mill_fsm::DeployKind;
 use mill_model::spec::UpdateOrder;
 use mill_model::{DeployId, Failure, ImageRef, NodeName, ServiceSpec};

@@ -6,7 +6,7 @@ use mill_actors::raft::ProposeError;
 use mill_api::client::{Exec, ExecEvent};
 use mill_api::exec::{ExecAsk, ExecTold, TerminalSize};
 use mill_api::{Api, ClientError, Code};
-use mill_drivers::containers::{Containers as _, ExecControl, ExecOutcome, Launch, Script, Size};
+use mill_drivers_runtime::containers::{Containers as _, ExecControl, ExecOutcome, Launch, Script, Size};
 use mill_model::limits::{EXEC_CHUNK_BYTES, EXEC_SESSIONS_MAX, EXEC_WINDOW_BYTES};
 use mill_model::{AllocId, Bytes, Millicores, Resources, Timings};
 

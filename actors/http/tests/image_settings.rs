@@ -2,7 +2,7 @@
 
 use mill_api::deploys::DeployRequest;
 use mill_api::{ClientError, Code};
-use mill_drivers::images::{ImageConfig, ImageHealthCheck, PullError};
+use mill_drivers_runtime::images::{ImageConfig, ImageHealthCheck, PullError};
 use mill_model::spec::{HealthCheck, Probe};
 use mill_model::{ContainerName, Incarnation, Template};
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use mill_api::inspect::Inspected;
 use mill_api::nodes::Usage;
 use mill_api::progress::{Progress, Step};
-use mill_drivers::images::{Layer, Progress as Pull};
+use mill_drivers_runtime::images::{Layer, Progress as Pull};
 use mill_fsm::DeployKind;
 use mill_model::{Bytes, Ended, Failure, Incarnation, Millicores, Phase};
 use mill_views::LocalStatus;

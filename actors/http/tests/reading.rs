@@ -9,7 +9,7 @@ use mill_api::inspect::Inspected;
 use mill_api::services::ServiceState;
 use mill_api::top::DiskSpace;
 use mill_api::{ClientError, Code};
-use mill_drivers::clock::FakeClock;
+use mill_drivers_system::clock::FakeClock;
 use mill_fsm::{Cluster, Command, DeployKind, Halt, NewToken};
 use mill_model::{Bytes, DeployId, Failure, Role, Timestamp, Timings};
 

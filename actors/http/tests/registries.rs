@@ -5,7 +5,7 @@ use std::time::Duration;
 use mill_actors::credentials::logins::label;
 use mill_api::registries::SetRegistry;
 use mill_api::{ClientError, Code};
-use mill_drivers::seal::Seal as _;
+use mill_drivers_pki::seal::Seal as _;
 use mill_model::{RegistryHost, Timestamp};
 
 use super::test_api::TestApi;

@@ -8,7 +8,7 @@ use mill_api::logs::{LogLine, LogQuery, LogStream};
 use mill_api::progress::{Outcome, Progress, Step};
 use mill_api::tasks::SpawnRequest;
 use mill_api::{ClientError, Code};
-use mill_drivers::logs::{Chunk, Stream};
+use mill_drivers_telemetry::logs::{Chunk, Stream};
 use mill_fsm::{Command, DeployKind};
 use mill_model::limits::{LOG_TAIL_CHARS_MAX, LOG_TEXT_BYTES_MAX};
 use mill_model::node::NodeFacts;

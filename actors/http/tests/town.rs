@@ -12,7 +12,7 @@ use mill_api::paths::fill;
 use mill_api::token::{SECRET_BYTES, TokenKind};
 use mill_api::trust::{Fingerprint, SERVER_NAME, Trust};
 use mill_api::{Api, Token};
-use mill_drivers::seal::{FakeSeal, Seal as _};
+use mill_drivers_pki::seal::{FakeSeal, Seal as _};
 use mill_fsm::{Command, NewToken};
 use mill_model::spec::{EnvVar, VolumeKind, VolumeMount};
 use mill_model::template::{Part, Template};

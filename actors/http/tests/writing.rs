@@ -8,7 +8,7 @@ use mill_api::allocs::AllocQuery;
 use mill_api::deploys::{Action, Deploy, DeployRequest, DeployState, ServiceOutcome};
 use mill_api::plan::{Change, FieldChange};
 use mill_api::{Api, ApiError, ClientError, Code};
-use mill_drivers::images::PullError;
+use mill_drivers_runtime::images::PullError;
 use mill_fsm::{DeployKind, Rejected};
 use mill_model::{DeployId, Failure, Leadership, NodeFacts, NodeId, ProjectName, Timings};
 use tokio::time::Instant;

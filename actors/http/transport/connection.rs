@@ -7,7 +7,7 @@ use axum::response::Response;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use mill_drivers::net::WatchedStream;
+use mill_drivers_network::net::WatchedStream;
 use mill_model::limits::{API_HEAD_BYTES_MAX, API_STREAMS_PER_CONNECTION_MAX};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::sync::CancellationToken;

@@ -1,8 +1,8 @@
 //! Sends one message to one receiver.
 
 use mill_control::notify::News;
-use mill_drivers::error_chain;
-use mill_drivers::notify::{Destination, Message, NotifyError};
+use mill_drivers_system::error_chain;
+use mill_drivers_telemetry::notify::{Destination, Message, NotifyError};
 use mill_fsm::notify as stored;
 use mill_model::limits::PROBLEM_CHARS_MAX;
 use mill_model::text::cut;

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use mill_control::notify::{News, ProblemWatch};
-use mill_drivers::notify::Destination;
+use mill_drivers_telemetry::notify::Destination;
 use mill_fsm::Cluster;
 use mill_fsm::notify::{Delivery, NotifyCommand, ProblemMap, Receiver};
 use mill_model::limits::LEADERLESS_LOOKS;

@@ -10,8 +10,8 @@ mod readers;
 
 use std::sync::Arc;
 
-use mill_drivers::process::AtomicFile;
-use mill_drivers::ship::Batch;
+use mill_drivers_system::process::AtomicFile;
+use mill_drivers_telemetry::ship::Batch;
 use mill_fsm::Cluster;
 use mill_model::Timestamp;
 use tokio::time::{Instant, sleep};

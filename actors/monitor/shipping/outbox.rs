@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mill_drivers::error_chain;
-use mill_drivers::ship::{Batch, Collector, ShipError};
+use mill_drivers_system::error_chain;
+use mill_drivers_telemetry::ship::{Batch, Collector, ShipError};
 use mill_fsm::shipping as stored;
 use mill_model::limits::PROBLEM_CHARS_MAX;
 use mill_model::text::cut;

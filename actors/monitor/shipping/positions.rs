@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Buf as _;
-use mill_drivers::logs::{Chunk, Stream};
+use mill_drivers_telemetry::logs::{Chunk, Stream};
 use mill_model::{AllocId, Timestamp};
 use serde::{Deserialize, Serialize};
 

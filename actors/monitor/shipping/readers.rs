@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use futures::stream::{BoxStream, SelectAll};
 use futures::{StreamExt as _, future};
-use mill_drivers::error_chain;
-use mill_drivers::logs::{LogError, Query};
-use mill_drivers::ship::ServiceOutput;
+use mill_drivers_system::error_chain;
+use mill_drivers_telemetry::logs::{LogError, Query};
+use mill_drivers_telemetry::ship::ServiceOutput;
 use mill_fsm::Alloc;
 use mill_model::AllocId;
 use mill_model::limits::{PROBLEM_CHARS_MAX, SHIPPED_BYTES_MAX, SHIPPED_LINES_MAX};

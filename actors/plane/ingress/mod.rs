@@ -8,7 +8,7 @@
 
 use std::sync::Arc;
 
-use mill_drivers::ingress::{Ingress as Driver, IngressError};
+use mill_drivers_network::ingress::{Ingress as Driver, IngressError};
 use mill_model::ingress::IngressTable;
 use serde_json::{Value, json};
 use strum::IntoStaticStr;
@@ -95,7 +95,7 @@ impl Ingress {
 
     fn served(&mut self, ctx: &ActorContext<Self>, result: Result<(), IngressError>) {
         self.serving = None;
-        let trouble = result.err().map(|error| mill_drivers::error_chain(&error));
+        let trouble = result.err().map(|error| mill_drivers_system::error_chain(&error));
         if *self.args.trouble.borrow() != trouble {
             match &trouble {
                 Some(trouble) => {

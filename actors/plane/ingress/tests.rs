@@ -1,6 +1,6 @@
 use std::time::Duration;
 
-use mill_drivers::ingress::FakeIngress;
+use mill_drivers_network::ingress::FakeIngress;
 use mill_model::ingress::IngressHost;
 
 use super::*;

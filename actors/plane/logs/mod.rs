@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use mill_drivers::logs::{Logs, StreamName};
+use mill_drivers_telemetry::logs::{Logs, StreamName};
 use serde_json::{Value, json};
 use strum::IntoStaticStr;
 use tokio::sync::watch;

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use mill_drivers::logs::{Capture, CopyReport, LogError, Logs, StreamName};
+use mill_drivers_telemetry::logs::{Capture, CopyReport, LogError, Logs, StreamName};
 use serde_json::{Value, json};
 use strum::IntoStaticStr;
 use tokio::sync::Notify;

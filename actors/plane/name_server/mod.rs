@@ -10,7 +10,7 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 
-use mill_drivers::dns;
+use mill_drivers_network::dns;
 use mill_model::dns::DnsTable;
 use serde_json::{Value, json};
 use strum::IntoStaticStr;

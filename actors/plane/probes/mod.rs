@@ -99,7 +99,10 @@ impl Probes {
         self.serving = None;
         let Err(error) = result else { return };
         if self.failures == 0 {
-            warn!(error = mill_drivers::error_chain(&error), "failed to listen for machine probes; retrying");
+            warn!(
+                error = mill_drivers_system::error_chain(&error),
+                "failed to listen for machine probes; retrying"
+            );
         }
         self.failures = self.failures.saturating_add(1);
         self.retry = Some(ctx.send_after(ctx.timings().actor_delay(self.failures), Msg::Retry));

@@ -7,7 +7,7 @@ use std::{fmt, io};
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use mill_drivers::net::Net;
+use mill_drivers_network::net::Net;
 use mill_gossip::{DATAGRAM_BYTES_MAX, machine_probes};
 use mill_model::ContainerName;
 use tokio::time::Instant;

@@ -1,6 +1,6 @@
 //! Defines the settings for answering machine probes, and their form on the wire.
 
-use mill_drivers::net::ListenAddress;
+use mill_drivers_network::net::ListenAddress;
 use mill_model::NodeId;
 use mill_rpc::v1;
 

@@ -8,7 +8,7 @@
 
 use std::sync::Arc;
 
-use mill_drivers::process::{AtomicFile, ProcessError};
+use mill_drivers_system::process::{AtomicFile, ProcessError};
 use mill_rpc::v1;
 use prost::Message as _;
 use serde_json::{Value, json};

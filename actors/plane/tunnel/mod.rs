@@ -10,7 +10,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use mill_drivers::mesh::{Change, Mesh, MeshError, Peers, PlaneMesh};
+use mill_drivers_network::mesh::{Change, Mesh, MeshError, Peers, PlaneMesh};
 use serde_json::{Value, json};
 use strum::IntoStaticStr;
 use tokio::sync::watch;

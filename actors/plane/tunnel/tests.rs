@@ -1,6 +1,6 @@
 use std::time::Duration;
 
-use mill_drivers::mesh::{FakeMesh, MeshSpec};
+use mill_drivers_network::mesh::{FakeMesh, MeshSpec};
 
 use super::*;
 use crate::kit::ActorTree;

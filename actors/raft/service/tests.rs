@@ -2,7 +2,7 @@ use std::net::SocketAddr;
 use std::sync::Mutex;
 
 use futures::stream;
-use mill_drivers::net::{Credentials, FakeNet, FakeNetwork, ListenAddress, Net as _};
+use mill_drivers_network::net::{Credentials, FakeNet, FakeNetwork, ListenAddress, Net as _};
 use mill_rpc::v1::log_client::LogClient;
 use tonic::Code;
 use tonic::service::Routes;

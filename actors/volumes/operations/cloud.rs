@@ -1,6 +1,6 @@
 //! Sends a request to the cloud provider.
 
-use mill_drivers::error_chain;
+use mill_drivers_system::error_chain;
 use mill_volume::{CloudOperation, ErrorKind, OperationError, OperationResult, Reply};
 use tracing::info;
 

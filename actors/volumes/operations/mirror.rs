@@ -1,7 +1,7 @@
 //! Executes operations on this node's copies of mirrored volumes.
 
 use futures::future::{BoxFuture, join_all};
-use mill_drivers::volumes::{VolumeError, Volumes};
+use mill_drivers_storage::volumes::{VolumeError, Volumes};
 use mill_model::{Bytes, VolumeId};
 use mill_volume::{MirrorOperation, OperationResult, Reply, VolumeUse};
 use tracing::info;

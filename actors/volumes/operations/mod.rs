@@ -15,8 +15,9 @@ mod writers;
 use std::sync::Arc;
 
 use mill_api::backups::SHARE_DIRECTORY;
-use mill_drivers::store::StoreError;
-use mill_drivers::{NamedLocks, error_chain};
+use mill_drivers_storage::store::StoreError;
+use mill_drivers_system::error_chain;
+use mill_drivers_system::files::NamedLocks;
 use mill_volume::{ErrorKind, Operation, OperationError, OperationResult, Reply};
 
 use super::Connection;

@@ -6,10 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use mill_control::backups::History;
-use mill_drivers::store::{StoreError, StoreTask};
-use mill_drivers::tree::mirror::{Mirror, Original};
-use mill_drivers::volumes::{NewCopy, VolumeError};
-use mill_drivers::{error_chain, off_thread};
+use mill_drivers_storage::store::{StoreError, StoreTask};
+use mill_drivers_storage::tree::mirror::{Mirror, Original};
+use mill_drivers_storage::volumes::{NewCopy, VolumeError};
+use mill_drivers_system::error_chain;
+use mill_drivers_system::files::off_thread;
 use mill_model::backup::find;
 use mill_model::text::space;
 use mill_model::{Bytes, NodeId, NodeName, Timestamp, TransferId, VolumeId};

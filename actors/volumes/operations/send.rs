@@ -1,7 +1,8 @@
 //! Sends the data of a volume to the node that it moves to.
 
-use mill_drivers::tree::mirror::Original;
-use mill_drivers::{error_chain, off_thread};
+use mill_drivers_storage::tree::mirror::Original;
+use mill_drivers_system::error_chain;
+use mill_drivers_system::files::off_thread;
 use mill_model::{Timestamp, VolumeId};
 use mill_rpc::v1::mirror_request::Kind;
 use mill_rpc::v1::{MirrorRequest, MirrorResponse};

@@ -3,10 +3,10 @@
 use std::io;
 use std::path::PathBuf;
 
-use mill_drivers::off_thread;
-use mill_drivers::store::{LeftOutList, SourceDevice};
-use mill_drivers::tree::mirror::{Mirror, Original};
-use mill_drivers::volumes::{DeviceSnapshot, MountedVolume, SnapshotDirectory};
+use mill_drivers_storage::store::{LeftOutList, SourceDevice};
+use mill_drivers_storage::tree::mirror::{Mirror, Original};
+use mill_drivers_storage::volumes::{DeviceSnapshot, MountedVolume, SnapshotDirectory};
+use mill_drivers_system::files::off_thread;
 use mill_model::{Bytes, Timestamp};
 
 /// The local copy of one volume, while it is made.

@@ -2,8 +2,9 @@
 
 use std::io;
 
-use mill_drivers::volumes::StandbyCopy;
-use mill_drivers::{error_chain, off_thread};
+use mill_drivers_storage::volumes::StandbyCopy;
+use mill_drivers_system::error_chain;
+use mill_drivers_system::files::off_thread;
 use mill_model::VolumeId;
 use mill_rpc::v1::standby_request::Kind as Request;
 use mill_rpc::v1::standby_response::Kind as Answer;

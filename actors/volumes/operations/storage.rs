@@ -1,7 +1,7 @@
 //! Executes operations on this node's data of a volume.
 
-use mill_drivers::bind_source::BindSource;
-use mill_drivers::volumes::{MountedVolume, VolumeError};
+use mill_drivers_storage::volumes::{MountedVolume, VolumeError};
+use mill_drivers_system::bind_source::BindSource;
 use mill_fsm::Cluster;
 use mill_model::{Timestamp, VolumeId};
 use mill_volume::{OperationResult, Reply, StandbyTarget, StorageOperation};

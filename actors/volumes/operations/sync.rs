@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::future::try_join_all;
-use mill_drivers::tree::mirror::{ChangeLog, CopyIndex, Original};
-use mill_drivers::volumes::MountedVolume;
-use mill_drivers::{error_chain, off_thread};
+use mill_drivers_storage::tree::mirror::{ChangeLog, CopyIndex, Original};
+use mill_drivers_storage::volumes::MountedVolume;
+use mill_drivers_system::error_chain;
+use mill_drivers_system::files::off_thread;
 use mill_fsm::level::RESTORED_MACHINES;
 use mill_model::volume::SyncNumber;
 use mill_model::{Bytes, NodeId, Timestamp, TransferId, VolumeId};

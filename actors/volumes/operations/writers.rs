@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
-use mill_drivers::containers::{ContainerError, Containers, State};
-use mill_drivers::{NamedLocks, error_chain};
+use mill_drivers_runtime::containers::{ContainerError, Containers, State};
+use mill_drivers_system::error_chain;
+use mill_drivers_system::files::NamedLocks;
 use mill_model::{AllocId, ContainerName};
 use mill_volume::{OperationError, OperationResult, Reply, WriterOperation};
 use tokio::runtime::Handle;

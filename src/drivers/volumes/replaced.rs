@@ -1,75 +1,166 @@
-//! The interface to the data that an import, a restore, a revert or a deletion has replaced. A node keeps it for a day.
+//! Keeps the data that an import, a restore or a revert has replaced, as `VOLUME.replaced-TIME`. So are deleted volumes,
+//! dropped standby copies and a mirror's copies of replaced data, but those are *reclaimable*: they go early when their space is needed.
+//!
+//! # Why
+//! A revert copies nothing, so it also works on a nearly full disk. Its incoming copy only names the replaced one, which stays in its
+//! place until the transfer is complete. So a revert that fails or is cancelled loses nothing.
 
-use async_trait::async_trait;
-use mill_model::limits::REPLACED_KEPT_FOR;
+use std::fs;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use mill_drivers_storage::volumes::{NewCopy, ReplacedCopy, StandbyCopy, VolumeError, system};
+use mill_drivers_system::files;
 use mill_model::volume::FormerRole;
-use mill_model::{Bytes, Timestamp, VolumeId};
+use mill_model::{Bytes, Timestamp};
 
-use super::{NewCopy, VolumeError};
+use super::copies::{self, beside};
+use super::image::{Image, sync_parent};
+use super::{disk, stamp};
 
-/// A node's former data of volumes.
-#[async_trait]
-pub trait ReplacedCopies {
-    /// Keeps the former data with this stamp as a [`ReplacedCopy`] of the time `at`. Ignores a copy that never was the volume.
-    async fn keep_replaced(
-        &self,
-        volume: &VolumeId,
-        stamp: Option<Timestamp>,
-        at: Timestamp,
-    ) -> Result<(), VolumeError>;
+const KIND: &str = "replaced";
 
-    /// Lists the replaced copies of all volumes, the oldest first.
-    async fn replaced(&self) -> Result<Vec<ReplacedCopy>, VolumeError>;
+/// The file in an incoming copy that has the time of the replaced copy with its data.
+const SOURCE: &str = "source";
 
-    /// As [`super::Volumes::stage`], with the data of a replaced copy. Discarding the new copy leaves the replaced one.
-    async fn stage_replaced(&self, source: &ReplacedCopy, copy: NewCopy) -> Result<(), VolumeError>;
+/// The file that marks a copy as reclaimable. It has the number of bytes that the copy takes.
+const RECLAIMABLE: &str = "reclaimable";
 
-    /// Removes a replaced copy. Fails if it is staged.
-    async fn remove_replaced(&self, copy: &ReplacedCopy) -> Result<(), VolumeError>;
-
-    /// Removes a volume, and keeps its data as its newest copy, of the time `at` or later. All its copies become reclaimable.
-    async fn keep_deleted(
-        &self,
-        volume: &VolumeId,
-        stamp: Option<Timestamp>,
-        at: Timestamp,
-    ) -> Result<(), VolumeError>;
-
-    /// Turns a standby copy into a reclaimable one. Discards it if it has no complete sync.
-    async fn keep_standby(
-        &self,
-        volume: &VolumeId,
-        stamp: Timestamp,
-        at: Timestamp,
-    ) -> Result<(), VolumeError>;
-
-    /// Turns the data with this stamp into a reclaimable copy. That of a mirror counts as a standby copy.
-    async fn keep_reclaimable(
-        &self,
-        volume: &VolumeId,
-        stamp: Option<Timestamp>,
-        at: Timestamp,
-        source: FormerRole,
-    ) -> Result<(), VolumeError>;
-
-    /// Returns the copy to remove next if the disk is nearly full, and reclaiming would help.
-    async fn next_to_reclaim(&self) -> Option<ReplacedCopy>;
-}
-
-/// Former data of a volume.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ReplacedCopy {
-    pub replaced_at: Timestamp,
-    pub volume: VolumeId,
-    /// The size that the volume had.
-    pub size: Option<Bytes>,
-    /// The space that it takes, if it may be removed early.
-    pub reclaimable: Option<Bytes>,
-    pub is_standby: bool,
-}
-
-impl ReplacedCopy {
-    pub fn expires_at(&self) -> Timestamp {
-        self.replaced_at.after(REPLACED_KEPT_FOR)
+pub(super) fn keep(point: &Path, stamp: Option<Timestamp>, at: Timestamp) -> Result<(), VolumeError> {
+    copies::retire(point, stamp)?;
+    let retired = beside(point, "retired", stamp);
+    match fs::rename(&retired, beside(point, KIND, Some(at))) {
+        Ok(()) => sync_parent(point),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(system("rename", &retired)(error)),
     }
+}
+
+pub(super) fn keep_deleted(point: &Path, stamp: Option<Timestamp>, at: Timestamp) -> Result<(), VolumeError> {
+    keep(point, stamp, newest_time(point, at))?;
+    stamp::list_beside(point, KIND).iter().try_for_each(|directory| mark_as_reclaimable(directory))
+}
+
+pub(super) fn keep_standby(point: &Path, stamp: Timestamp, at: Timestamp) -> Result<(), VolumeError> {
+    let incoming = beside(point, "incoming", Some(stamp));
+    Image::at(&incoming.join("data")).release()?;
+    mark_as_reclaimable(&incoming)?;
+    let kept = beside(point, KIND, Some(newest_time(point, at)));
+    fs::rename(&incoming, kept).map_err(system("rename", &incoming))?;
+    sync_parent(point)
+}
+
+/// The marks come before the name, so that no crash leaves a copy that passes for the primary's.
+pub(super) fn keep_reclaimable(
+    point: &Path,
+    stamp: Option<Timestamp>,
+    at: Timestamp,
+    source: FormerRole,
+) -> Result<(), VolumeError> {
+    copies::retire(point, stamp)?;
+    let retired = beside(point, "retired", stamp);
+    if !retired.try_exists().map_err(system("look at", &retired))? {
+        return Ok(());
+    }
+    let synced = retired.join(StandbyCopy::SYNCED_FILE);
+    if source == FormerRole::Mirror {
+        files::replace(&synced, &[]).map_err(system("write", &synced))?;
+    }
+    mark_as_reclaimable(&retired)?;
+    keep(point, stamp, at)
+}
+
+/// Lists the copies below the directory of all volumes. Those of a cloud volume are on its disk.
+pub(super) fn list(directory: &Path) -> Vec<ReplacedCopy> {
+    let entries =
+        |directory: &Path| fs::read_dir(directory).into_iter().flatten().flatten().map(|it| it.path());
+    let mut found = vec![];
+    for entry in entries(directory).flat_map(|project| entries(&project)) {
+        let describe = |path: PathBuf| {
+            Some(ReplacedCopy {
+                replaced_at: time_of(&path)?,
+                volume: entry.strip_prefix(directory).ok()?.with_extension("").to_str()?.parse().ok()?,
+                size: Image::at(&path.join("data")).status().and_then(|status| status.size),
+                reclaimable: fs::read_to_string(path.join(RECLAIMABLE))
+                    .ok()
+                    .and_then(|text| text.parse().ok())
+                    .map(Bytes),
+                is_standby: path.join(StandbyCopy::SYNCED_FILE).exists(),
+            })
+        };
+        if entry.extension().is_some_and(|kind| kind == disk::EXTENSION) {
+            found.extend(entries(&entry).filter_map(describe));
+        } else {
+            found.extend(describe(entry.clone()));
+        }
+    }
+    found.sort();
+    found
+}
+
+pub(super) fn stage(point: &Path, at: Timestamp, copy: NewCopy) -> Result<(), VolumeError> {
+    let directory = beside(point, KIND, Some(at));
+    fs::metadata(&directory).map_err(system("find", &directory))?;
+    let file = copies::stage(point, copy)?.with_file_name(SOURCE);
+    files::replace(&file, &[at.0.to_string().as_bytes()]).map_err(system("write", &file))
+}
+
+pub(super) fn is_reverting(point: &Path) -> Result<bool, VolumeError> {
+    for incoming in stamp::list_beside(point, "incoming-") {
+        if source_of(point, &incoming)? != incoming {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+pub(super) fn image(point: &Path, at: Timestamp) -> Image {
+    Image::at(&beside(point, KIND, Some(at)).join("data"))
+}
+
+/// Returns the directory that has the data of an incoming copy: a replaced copy, or its own.
+pub(super) fn source_of(point: &Path, incoming: &Path) -> Result<PathBuf, VolumeError> {
+    let file = incoming.join(SOURCE);
+    match fs::read_to_string(&file) {
+        Ok(time) => Ok(beside(point, KIND, time.parse().ok().map(Timestamp))),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(incoming.to_owned()),
+        Err(error) => Err(system("read", &file)(error)),
+    }
+}
+
+/// Gives a copy the time 0, which has expired. If its removal is interrupted, the rest is never offered, and is removed later.
+pub(super) fn expire(point: &Path, at: Timestamp) -> Result<PathBuf, VolumeError> {
+    let directory = beside(point, KIND, Some(at));
+    for incoming in stamp::list_beside(point, "incoming-") {
+        if source_of(point, &incoming)? == directory {
+            return Err(VolumeError::Reverting);
+        }
+    }
+    let expired = beside(point, KIND, Some(Timestamp(0)));
+    copies::remove_all(&expired)?;
+    files::unless_gone(fs::rename(&directory, &expired)).map_err(system("rename", &directory))?;
+    Ok(expired)
+}
+
+pub(super) fn remove_all(point: &Path) -> Result<(), VolumeError> {
+    stamp::list_beside(point, KIND).iter().try_for_each(|directory| copies::remove_all(directory))
+}
+
+fn mark_as_reclaimable(directory: &Path) -> Result<(), VolumeError> {
+    let file = directory.join(RECLAIMABLE);
+    if file.exists() {
+        return Ok(());
+    }
+    files::replace(&file, &[files::tree_bytes(directory).to_string().as_bytes()])
+        .map_err(system("write", &file))
+}
+
+/// Returns `at`, or a later time if a copy has that or a later one. They come from the clocks of several nodes.
+fn newest_time(point: &Path, at: Timestamp) -> Timestamp {
+    let times = stamp::list_beside(point, KIND).into_iter().filter_map(|directory| time_of(&directory));
+    times.map(|time| Timestamp(time.0.saturating_add(1))).fold(at, Timestamp::max)
+}
+
+fn time_of(directory: &Path) -> Option<Timestamp> {
+    directory.extension()?.to_str()?.strip_prefix(KIND)?.strip_prefix('-')?.parse().ok().map(Timestamp)
 }

@@ -14,7 +14,7 @@ use hickory_resolver::config::ResolverOpts;
 use hickory_resolver::net::{DnsError, NetError};
 use hickory_resolver::{ResponseCache, TtlConfig};
 use hickory_server::zone_handler::MessageRequest;
-use mill_drivers::host::resolvers::NameServers;
+use mill_drivers_system::host::resolvers::NameServers;
 use mill_model::Timings;
 use mill_model::limits::{DNS_CACHED_MAX, DNS_FORWARDS_MAX};
 use tokio::time::timeout;

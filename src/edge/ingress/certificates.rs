@@ -4,8 +4,8 @@ use std::fmt;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use mill_drivers::ingress::label;
-use mill_drivers::seal::{Seal, SealError};
+use mill_drivers_network::ingress::label;
+use mill_drivers_pki::seal::{Seal, SealError};
 use mill_model::ingress::SealedCertificate;
 use rcgen::CertificateParams;
 use rustls::ServerConfig;
@@ -43,7 +43,7 @@ pub(super) fn open(
 
 /// Makes a certificate that no browser trusts, for as long as there is no other.
 pub(super) fn self_signed(host: &str) -> Result<Arc<CertifiedKey>, CertificateError> {
-    let key = mill_drivers::certificates::generate_tls_key()?;
+    let key = mill_drivers_pki::certificates::generate_tls_key()?;
     let certificate = CertificateParams::new(vec![host.to_owned()])?.self_signed(&key)?;
     let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(key.serialize_der()));
     let chain = vec![certificate.der().clone()];

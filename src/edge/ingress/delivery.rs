@@ -11,7 +11,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use mill_drivers::net::unacknowledged;
+use mill_drivers_network::net::unacknowledged;
 use mill_model::Timings;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep, sleep};

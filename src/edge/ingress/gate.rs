@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use http::header::CONTENT_LENGTH;
-use mill_drivers::clock::{Clock as _, SystemClock};
+use mill_drivers_system::clock::{Clock as _, SystemClock};
 use mill_model::ingress::{IngressHost, IngressPath};
 use mill_model::route::admits;
 use percent_encoding::percent_decode_str;

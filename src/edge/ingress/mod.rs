@@ -55,12 +55,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Instant;
 
 use async_trait::async_trait;
-use mill_drivers::error_chain;
-use mill_drivers::handover::SocketStore;
-use mill_drivers::ingress::{Ingress, IngressError, PortOutcome};
-use mill_drivers::plane_sockets::SocketName;
-use mill_drivers::seal::ClusterSeal;
-use mill_drivers::sockets::{PortFilter, ProcSockets, Sockets as _};
+use mill_drivers_network::ingress::{Ingress, IngressError, PortOutcome};
+use mill_drivers_pki::seal::ClusterSeal;
+use mill_drivers_system::error_chain;
+use mill_drivers_system::handover::SocketStore;
+use mill_drivers_system::plane_sockets::SocketName;
+use mill_drivers_system::sockets::{PortFilter, ProcSockets, Sockets as _};
 use mill_model::Timings;
 use mill_model::ingress::IngressTable;
 use mill_model::ports::Protocol;

@@ -3,8 +3,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use mill_drivers::certificates::Validity;
-use mill_drivers::seal::{Seal, SealError};
+use mill_drivers_pki::certificates::Validity;
+use mill_drivers_pki::seal::{Seal, SealError};
 use mill_model::Timestamp;
 use mill_model::ingress::{IngressTable, SealedCertificate, SealedSecret};
 use rustls::sign::CertifiedKey;

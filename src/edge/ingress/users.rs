@@ -6,7 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
-use mill_drivers::seal::{Seal, SealError};
+use mill_drivers_pki::seal::{Seal, SealError};
 use mill_model::basic_auth::{self, UsersError};
 use mill_model::ingress::SealedSecret;
 use sha2::{Digest as _, Sha256};

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use http::{HeaderValue, StatusCode};
-use mill_drivers::ingress::name_client;
+use mill_drivers_network::ingress::name_client;
 use mill_model::Timings;
 use mill_model::ingress::IngressPath;
 use mill_model::limits::{

@@ -108,7 +108,7 @@ pub struct SaveSource {
     pub subject: Subject,
     /// An earlier snapshot. Files that haven't changed since aren't read.
     pub parent: Option<String>,
-    /// For a copy: a file with the change times of the original's files (`ChangeTimes` in `mill-drivers`).
+    /// For a copy: a file with the change times of the original's files (`ChangeTimes` in `mill-drivers-storage`).
     pub change_times: Option<PathBuf>,
     /// For a copy: the files that belong to it, but are only in the original.
     pub left_out: Option<LeftOutList>,
@@ -116,7 +116,7 @@ pub struct SaveSource {
     pub device: Option<SourceDevice>,
 }
 
-/// The arguments of `LeftOutFiles::open` in `mill-drivers`.
+/// The arguments of `LeftOutFiles::open` in `mill-drivers-storage`.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct LeftOutList {
     pub list: PathBuf,

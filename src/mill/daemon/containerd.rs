@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use mill_cli::CliError;
-use mill_drivers::containers::managed_containerd::{ManagedContainerd, OwnConfig, OwnError};
-use mill_drivers::error_chain;
+use mill_drivers_runtime::containers::managed_containerd::{ManagedContainerd, OwnConfig, OwnError};
+use mill_drivers_system::error_chain;
 use mill_model::Timings;
 
 use super::{failed, state_dir};

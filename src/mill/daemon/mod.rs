@@ -18,23 +18,24 @@ use mill_actors_node::{self as node, backend};
 use mill_api::client::ClientError;
 use mill_api::daemon::{InitRequest, MeshKind};
 use mill_cli::{BackupSettings, CliError, Exit};
-use mill_drivers::acme::AcmeClient;
-use mill_drivers::clock::{Clock as _, SystemClock};
-use mill_drivers::containers::RuntimeConfig;
-use mill_drivers::datapath::{KernelDatapath, Mode};
-use mill_drivers::disk::RealDisk;
-use mill_drivers::launcher::{DetachedProcess, Starter};
-use mill_drivers::local_volumes::{check_mirror_support, has_large_sectors};
-use mill_drivers::logs::FileLogs;
-use mill_drivers::machine::HostDrivers;
-use mill_drivers::mesh::KernelMesh;
-use mill_drivers::net::TlsNet;
-use mill_drivers::node_directory::NodeDirectory;
 use mill_drivers::node_drivers::{Drivers, NodeDrivers};
-use mill_drivers::random::KernelRandom;
-use mill_drivers::seal::ClusterSeal;
-use mill_drivers::systemd::{NotifyState, ServiceManager};
-use mill_drivers::{backup_file, data_directory, host};
+use mill_drivers_machine::host_drivers::HostDrivers;
+use mill_drivers_network::acme::AcmeClient;
+use mill_drivers_network::datapath::{KernelDatapath, Mode};
+use mill_drivers_network::mesh::KernelMesh;
+use mill_drivers_network::net::TlsNet;
+use mill_drivers_pki::node_directory::NodeDirectory;
+use mill_drivers_pki::seal::ClusterSeal;
+use mill_drivers_runtime::containers::RuntimeConfig;
+use mill_drivers_storage::disk::RealDisk;
+use mill_drivers_system::clock::{Clock as _, SystemClock};
+use mill_drivers_system::launcher::{DetachedProcess, Starter};
+use mill_drivers_system::random::KernelRandom;
+use mill_drivers_system::systemd::{NotifyState, ServiceManager};
+use mill_drivers_system::{data_directory, host};
+use mill_drivers_telemetry::logs::FileLogs;
+use mill_drivers_volumes::{check_mirror_support, has_large_sectors};
+use mill_local::backup_file;
 use mill_model::Timings;
 use mill_model::node::NodeOffer;
 use tokio::runtime::Handle;
@@ -298,8 +299,8 @@ fn plan(settings: BackupSettings, socket: PathBuf, home: Arc<NodeDirectory>) -> 
 
 /// Lists the networks that the container network must avoid.
 fn used_networks(config: &NodeConfig) -> Vec<mill_model::Ipv4Net> {
-    mill_drivers::mesh::used_networks(&config.data_dir).unwrap_or_else(|error| {
-        tracing::warn!(error = mill_drivers::error_chain(&error), "the node's routes can't be read");
+    mill_drivers_network::mesh::used_networks(&config.data_dir).unwrap_or_else(|error| {
+        tracing::warn!(error = mill_drivers_system::error_chain(&error), "the node's routes can't be read");
         vec![]
     })
 }

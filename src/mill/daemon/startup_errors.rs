@@ -7,15 +7,16 @@ use std::path::{Path, PathBuf};
 
 use mill_actors::kit::{ActorInfo, Introspect, LifecycleState};
 use mill_cli::CliError;
-use mill_drivers::cgroups::Cgroups;
-use mill_drivers::containerd::claimed_at;
-use mill_drivers::disk::{Disk as _, LogFiles, RealDisk};
-use mill_drivers::mounts::resolved;
-use mill_drivers::node_directory::NodeDirectory;
-use mill_drivers::node_files::NodeDirectoryError;
-use mill_drivers::process::{Lock, ProcessError};
-use mill_drivers::sockets::{PortFilter, ProcSockets, Sockets as _};
-use mill_drivers::{clean_up, host};
+use mill_drivers_machine::clean_up;
+use mill_drivers_pki::node_directory::NodeDirectory;
+use mill_drivers_pki::node_files::NodeDirectoryError;
+use mill_drivers_runtime::containerd::claimed_at;
+use mill_drivers_storage::disk::{Disk as _, LogFiles, RealDisk};
+use mill_drivers_system::cgroups::Cgroups;
+use mill_drivers_system::host;
+use mill_drivers_system::mounts::resolved;
+use mill_drivers_system::process::{Lock, ProcessError};
+use mill_drivers_system::sockets::{PortFilter, ProcSockets, Sockets as _};
 use mill_model::{Bytes, Timings};
 use mill_wal::{Recovery, WalError, recover};
 use tokio::time::Instant;
@@ -254,7 +255,7 @@ fn state(tree: &ActorInfo) -> Option<Result<(), String>> {
 pub(super) fn explain(reason: String, config: &NodeConfig, was_member: bool) -> CliError {
     let data = &config.data_dir;
     let error = failed("the daemon can't continue").because(reason);
-    if data.join(mill_drivers::node_directory::CLONED).exists() {
+    if data.join(mill_drivers_pki::node_directory::CLONED).exists() {
         return error;
     }
     if let Some(remedy) = log_trouble(data, was_member) {

@@ -1,8 +1,8 @@
 //! Programs of the node that containers reach at abstract Unix sockets.
 
 use mill_api::doctor::{Check, Finding};
-use mill_drivers::containers::keeps_from_abstract_sockets;
-use mill_drivers::sockets::{AbstractListener, ProcSockets, Sockets as _};
+use mill_drivers_runtime::containers::keeps_from_abstract_sockets;
+use mill_drivers_system::sockets::{AbstractListener, ProcSockets, Sockets as _};
 
 /// Listeners that a finding names.
 const NAMED_MAX: usize = 3;
@@ -51,7 +51,7 @@ pub(super) fn judge(reached: &ReachableSockets) -> Finding {
 #[cfg(test)]
 mod tests {
     use mill_api::doctor::Level;
-    use mill_drivers::sockets::SocketHolder;
+    use mill_drivers_system::sockets::SocketHolder;
 
     use super::*;
 

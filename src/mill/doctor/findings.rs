@@ -4,9 +4,9 @@ use std::path::Path;
 
 use mill_api::doctor::{Check, Finding};
 use mill_cli::ui::memory;
-use mill_drivers::datapath::Mode;
-use mill_drivers::host::Disk;
-use mill_drivers::sockets::Listener;
+use mill_drivers_network::datapath::Mode;
+use mill_drivers_system::host::Disk;
+use mill_drivers_system::sockets::Listener;
 use mill_model::{Bytes, mesh};
 
 use super::host::{Answers, Cgroups, Host};
@@ -281,7 +281,7 @@ fn mapping(mode: &Mode) -> Finding {
 pub(super) mod tests {
     use mill_api::doctor::Level;
 
-    use mill_drivers::sockets::{AbstractListener, SocketHolder};
+    use mill_drivers_system::sockets::{AbstractListener, SocketHolder};
     use mill_model::ports::Protocol;
 
     use super::*;

@@ -6,7 +6,7 @@
 
 use mill_api::client::DEFAULT_PORT;
 use mill_api::doctor::{Check, Finding};
-use mill_drivers::datapath::InputRules;
+use mill_drivers_network::datapath::InputRules;
 use mill_model::ports::Protocol;
 use mill_model::{mesh, networks};
 

@@ -7,10 +7,10 @@ use std::process::{Output, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-use mill_drivers::containerd::Containerd;
-use mill_drivers::datapath::{InputRules, KernelDatapath, Mode};
-use mill_drivers::host::{self, Disk};
-use mill_drivers::sockets::{Listener, PortFilter, ProcSockets, Sockets as _};
+use mill_drivers_network::datapath::{InputRules, KernelDatapath, Mode};
+use mill_drivers_runtime::containerd::Containerd;
+use mill_drivers_system::host::{self, Disk};
+use mill_drivers_system::sockets::{Listener, PortFilter, ProcSockets, Sockets as _};
 use mill_model::limits::MAPPED_PORTS;
 use mill_model::ports::Protocol;
 use mill_model::{Timings, mesh};

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use mill_api::doctor::{Check, Finding};
-use mill_drivers::local_volumes::{MirrorObstacle, check_mirror_support};
+use mill_drivers_volumes::{MirrorObstacle, check_mirror_support};
 use mill_model::mesh;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -16,7 +16,7 @@ use mill_api::doctor::{Check, Finding, Report};
 use mill_cli::doctor::{DoctorArgs, answer};
 use mill_cli::ui::Ui;
 use mill_cli::{CONFIG_FILE, CliError, DaemonArgs, Exit, NodeArgs};
-use mill_drivers::datapath::Mode;
+use mill_drivers_network::datapath::Mode;
 
 use crate::settings::{CGROUP_PARENT, CONTAINERD_SOCKET, Containerd, DATA_DIR, NodeConfig};
 

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use mill_api::doctor::{Check, Finding};
-use mill_drivers::cgroups::Cgroups;
-use mill_drivers::sockets::Listener;
+use mill_drivers_system::cgroups::Cgroups;
+use mill_drivers_system::sockets::Listener;
 use rustix::process::{Resource, getrlimit};
 
 use super::host::said_by;

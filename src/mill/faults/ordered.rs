@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use mill_actors::kit::Introspect;
-use mill_drivers::process::{ProcessError, listen};
+use mill_drivers_system::process::{ProcessError, listen};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 

@@ -3,11 +3,11 @@
 use std::ffi::OsString;
 
 use mill_cli::{CliError, Exit};
-use mill_drivers::clean_up;
-use mill_drivers::handover::{self, HandoverError};
-use mill_drivers::launcher::DetachedProcess;
-use mill_drivers::process::listener;
-use mill_drivers::systemd::ServiceManager;
+use mill_drivers_machine::clean_up;
+use mill_drivers_system::handover::{self, HandoverError};
+use mill_drivers_system::launcher::DetachedProcess;
+use mill_drivers_system::process::listener;
+use mill_drivers_system::systemd::ServiceManager;
 use mill_model::Timings;
 
 use crate::daemon::failed;

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use mill_cli::{CONFIG_FILE, CliError, DaemonArgs, DevArgs, read_text};
-use mill_drivers::host::hostname;
+use mill_drivers_system::host::hostname;
 
 use super::{NodeConfig, RunMode, Sources};
 

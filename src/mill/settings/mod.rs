@@ -17,8 +17,8 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use mill_cli::{BackupSettings, CliError, NodeArgs, SOCKET};
-use mill_drivers::images::RegistrySettings;
-use mill_drivers::mounts::{resolved, resolved_place};
+use mill_drivers_runtime::images::RegistrySettings;
+use mill_drivers_system::mounts::{resolved, resolved_place};
 use mill_model::limits::NAME_LENGTH_MAX;
 use mill_model::{NodeName, Privileges};
 use tracing_subscriber::EnvFilter;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 
 use mill_cli::CliError;
-use mill_drivers::images::{CredentialHelper, Mirror, RegistrySettings};
+use mill_drivers_runtime::images::{CredentialHelper, Mirror, RegistrySettings};
 use mill_model::RegistryHost;
 use mill_model::image::{DEFAULT_REGISTRY, canonical_registry};
 

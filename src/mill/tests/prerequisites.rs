@@ -12,7 +12,7 @@ fn machine_has_what_the_tests_need() {
     let needed = NEEDED_FOR_DEMO.iter().chain(NEEDED_FOR_TESTS);
     let mut missing: Vec<&str> =
         needed.map(|(program, _)| *program).filter(|program| !is_there(program)).collect();
-    if !mill_drivers::host::is_root() {
+    if !mill_drivers_system::host::is_root() {
         missing.insert(0, "root");
     }
     assert!(

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use mill_drivers::store::{Location, StoreAccess};
+use mill_drivers_storage::store::{Location, StoreAccess};
 use mill_model::Timings;
 
 use crate::Watch;

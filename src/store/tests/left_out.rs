@@ -1,6 +1,6 @@
 //! Tests backups of a local copy that lacks the unchanged files.
 
-use mill_drivers::store::LeftOutList;
+use mill_drivers_storage::store::LeftOutList;
 
 use super::*;
 

@@ -15,9 +15,11 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
-use mill_drivers::store::{Damage, S3Login, SaveSource, StoreAccess, StoreAnswer, StoreRequest, StoreTask};
-use mill_drivers::tree::mirror::{Mirror, Original};
-use mill_drivers::tree::{Entry, Walk};
+use mill_drivers_storage::store::{
+    Damage, S3Login, SaveSource, StoreAccess, StoreAnswer, StoreRequest, StoreTask,
+};
+use mill_drivers_storage::tree::mirror::{Mirror, Original};
+use mill_drivers_storage::tree::{Entry, Walk};
 use mill_model::backup::StatePosition;
 use mill_model::backup::{SavedVolume, Snapshot, Subject};
 use mill_model::volume::ReplicaPath;

@@ -7,9 +7,9 @@ use std::fs;
 use std::time::Duration;
 
 use mill_cli::Exit;
-use mill_drivers::clock::Clock as _;
-use mill_drivers::containers::{ExecOutcome, Script};
-use mill_drivers::images::{ImageConfig, PullError, architecture};
+use mill_drivers_runtime::containers::{ExecOutcome, Script};
+use mill_drivers_runtime::images::{ImageConfig, PullError, architecture};
+use mill_drivers_system::clock::Clock as _;
 use mill_fsm::image_update::UpdateStage;
 use mill_model::{Digest, ImageRef};
 

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use mill_api::backups::{LIST, NIGHTLY, SET_SCHEDULE, ScheduleChange, StoredBackup};
 use mill_cli::Exit;
-use mill_drivers::clock::Clock as _;
-use mill_drivers::containers::Script;
-use mill_drivers::random::SeededRandom;
+use mill_drivers_runtime::containers::Script;
+use mill_drivers_system::clock::Clock as _;
+use mill_drivers_system::random::SeededRandom;
 use mill_model::retention::{DAY, PROTECTED_DAYS};
 use mill_model::{Timestamp, VolumeId};
 

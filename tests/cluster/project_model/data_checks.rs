@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use mill_api::tokens::CreateToken;
 use mill_cli::Exit;
-use mill_drivers::containers::Script;
+use mill_drivers_runtime::containers::Script;
 use mill_model::{RoleName, VolumeId, Workload};
 
 use super::data_model::{Data, Path, Project, Step, Up};

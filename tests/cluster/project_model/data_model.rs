@@ -1,6 +1,6 @@
 //! Draws the commands that scale services with volumes, or delete, save and bring back data, and predicts that data.
 
-use mill_drivers::random::SeededRandom;
+use mill_drivers_system::random::SeededRandom;
 
 use super::steps::Dice;
 

@@ -1,6 +1,6 @@
 //! Defines the steps of a sequence, and draws them from a seed.
 
-use mill_drivers::random::{Random as _, SeededRandom};
+use mill_drivers_system::random::{Random as _, SeededRandom};
 
 /// Steps of one sequence. About half are edits, which cost no time.
 const STEPS: usize = 30;

@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mill_cli::Exit;
-use mill_drivers::images::{ImageConfig, architecture};
-use mill_drivers::random::SeededRandom;
+use mill_drivers_runtime::images::{ImageConfig, architecture};
+use mill_drivers_system::random::SeededRandom;
 use mill_model::{ContainerName, Digest, ImageRef};
 
 use super::steps::Dice;
@@ -220,7 +220,7 @@ impl World {
         let containers = &self.node.fakes.containers;
         let running = containers.running();
         let launches = containers.started().into_iter().filter(|launch| running.contains(&launch.name));
-        let describe = |launch: mill_drivers::containers::Launch| {
+        let describe = |launch: mill_drivers_runtime::containers::Launch| {
             let service = SERVICES.into_iter().find(|name| *name == launch.image.repository)?;
             Some((service, (launch.name, self.builds[launch.image.digest.as_ref()?])))
         };

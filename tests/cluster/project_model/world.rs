@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use mill_api::tokens::CreateToken;
 use mill_cli::Exit;
-use mill_drivers::containers::{Launch, Script};
+use mill_drivers_runtime::containers::{Launch, Script};
 use mill_model::{ContainerName, Phase, RoleName};
 use tokio::sync::Notify;
 

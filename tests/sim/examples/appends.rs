@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use mill_control::replica::{Config, Replica};
-use mill_drivers::disk::{Disk, RealDisk};
+use mill_drivers_storage::disk::{Disk, RealDisk};
 
 /// A command's bytes.
 const PAYLOAD: usize = 256;

@@ -1,7 +1,7 @@
 //! A scripted history on one node, ended at each single operation of its disk, in each way: what was confirmed is
 //! there after the restart, nothing else is, and the history can go on.
 
-use mill_drivers::disk::{Crash, Fault, Syncs};
+use mill_drivers_storage::disk::{Crash, Fault, Syncs};
 use mill_wal::WalError;
 
 use super::Random;
@@ -47,7 +47,7 @@ impl Run {
     }
 
     /// Goes on with the script until its end, an error of the disk, or the operation `until`.
-    fn go_on(&mut self, until: u64) -> Result<(), mill_drivers::disk::DiskError> {
+    fn go_on(&mut self, until: u64) -> Result<(), mill_drivers_storage::disk::DiskError> {
         let mut busy = false;
         loop {
             // Up to three proposals share a batch; some come while the disk is at work.

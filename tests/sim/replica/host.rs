@@ -5,7 +5,7 @@ use std::path::Path;
 
 use mill_consensus::{OutgoingMessage, Payload, ProposalPosition};
 use mill_control::replica::{Config, Effects, Replica, Snapshot};
-use mill_drivers::disk::{Crash, Directory, Disk, DiskError, FakeDisk, LogFiles};
+use mill_drivers_storage::disk::{Crash, Directory, Disk, DiskError, FakeDisk, LogFiles};
 use mill_wal::{Batch, Limits, Op, Recovery, WalError};
 
 const HERE: &str = "/var/lib/mill/raft";

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mill_consensus::{Change, OutgoingMessage, Role};
-use mill_drivers::disk::{Crash, Fault};
+use mill_drivers_storage::disk::{Crash, Fault};
 
 use super::Random;
 use super::host::{Birth, Host};

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use mill_control::leader::{DownNodes, explain, explain_spawn, is_given_up_when_lost};
-use mill_drivers::disk::Crash;
+use mill_drivers_storage::disk::Crash;
 use mill_fsm::{Cluster, Command};
 use mill_model::limits::{HISTORY_KEPT, HISTORY_RECENT};
 use mill_model::spec::UpdateOrder;

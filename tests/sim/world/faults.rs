@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use mill_drivers::disk::{Crash, Fault};
+use mill_drivers_storage::disk::{Crash, Fault};
 use mill_model::{Timestamp, Timings};
 
 use super::log::note;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mill_drivers::disk::FakeDisk;
+use mill_drivers_storage::disk::FakeDisk;
 use mill_model::{AllocId, Bytes, NodeId, Timestamp, VolumeId};
 
 use super::faults::Rot;

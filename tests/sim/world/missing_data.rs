@@ -2,7 +2,7 @@
 
 use mill_alloc::Assignment;
 use mill_control::node::storage::local_volumes;
-use mill_drivers::disk::Crash;
+use mill_drivers_storage::disk::Crash;
 use mill_model::VolumeId;
 use mill_model::volume::Inspection;
 

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mill_alloc::Exit;
-use mill_drivers::disk::Crash;
+use mill_drivers_storage::disk::Crash;
 use mill_fsm::Cluster;
 use mill_model::{AllocId, DeployId, Digest, Incarnation, NodeId, ProjectName, Timestamp, Timings};
 

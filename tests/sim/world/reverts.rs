@@ -1,6 +1,6 @@
 //! Takes snapshots of a machine's Raft disk, and reverts it to them.
 
-use mill_drivers::disk::Crash;
+use mill_drivers_storage::disk::Crash;
 use mill_model::NodeId;
 
 use super::log::note;

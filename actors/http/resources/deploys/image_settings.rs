@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use futures::StreamExt as _;
 use mill_api::plan::{Warning, WarningCode};
 use mill_config::{ImagePorts, ValidConfig};
-use mill_drivers::images::ImageConfig;
+use mill_drivers_runtime::images::ImageConfig;
 use mill_fsm::Cluster;
 use mill_model::limits::IMAGES_RESOLVED_AT_ONCE;
 use mill_model::spec::defaults;

@@ -10,7 +10,7 @@ use futures::StreamExt as _;
 use mill_actors::backend::Backend;
 use mill_api::plan::{Warning, WarningCode};
 use mill_api::{ApiError, Code};
-use mill_drivers::images::{Images, PullError, is_of_node};
+use mill_drivers_runtime::images::{Images, PullError, is_of_node};
 use mill_fsm::Cluster;
 use mill_model::limits::{BLOB_ATTEMPTS_MAX, IMAGES_RESOLVED_AT_ONCE};
 use mill_model::{ContainerSpec, Digest, Failure, ImageRef, ProjectSpec, Timings, WorkloadName};

@@ -2,7 +2,7 @@
 
 use mill_api::plan::{Warning, WarningCode};
 use mill_control::leader::excluded_replica_volume;
-use mill_drivers::images::{ImageChange, MovedData};
+use mill_drivers_runtime::images::{ImageChange, MovedData};
 use mill_fsm::{Cluster, Outcome};
 use mill_model::{ContainerSpec, ProjectSpec, ServiceSpec};
 use mill_views::plan::Notes;

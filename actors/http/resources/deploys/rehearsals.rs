@@ -7,7 +7,7 @@ use mill_api::endpoint::EmptyAnswer;
 use mill_api::rehearsals::{self, EndRequest, Rehearsal};
 use mill_api::{ApiError, Code};
 use mill_control::rehearsal::{Reach, Refusal, RehearsedDeploy};
-use mill_drivers::error_chain;
+use mill_drivers_system::error_chain;
 use mill_fsm::Command;
 use mill_fsm::level::REHEARSALS;
 use mill_fsm::rehearsal::{Cause, RehearsalStep};

@@ -12,7 +12,7 @@ use mill_api::plan::{Warning, WarningCode};
 use mill_api::secrets::Value;
 use mill_api::{ApiError, Code};
 use mill_config::ClusterFacts;
-use mill_drivers::seal::Seal;
+use mill_drivers_pki::seal::Seal;
 use mill_fsm::project_change::pin_secret;
 use mill_fsm::{Cluster, DeployKind, DeployRecord};
 use mill_model::limits::SECRETS_MAX;

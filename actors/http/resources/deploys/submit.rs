@@ -9,7 +9,7 @@ use mill_api::names::closest;
 use mill_api::plan::{self, Plan, Warning, WarningCode};
 use mill_api::{ApiError, Code};
 use mill_config::{ClusterFacts, Diagnostics, HostOwner, Source, ValidConfig, parse};
-use mill_drivers::seal::Seal;
+use mill_drivers_pki::seal::Seal;
 use mill_fsm::{Cluster, DeployKind, level};
 use mill_model::limits::{DURATION_MAX, PATH_BYTES_MAX};
 use mill_model::{ProjectName, ProjectSpec, Role, Workload, WorkloadName};

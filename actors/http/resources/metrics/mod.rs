@@ -18,7 +18,7 @@ use mill_actors::monitor::{problems, usage};
 use mill_actors::recorder;
 use mill_api::status;
 use mill_api::top::{Top, TopAlloc};
-use mill_drivers::volumes::VolumeStatus;
+use mill_drivers_storage::volumes::VolumeStatus;
 use mill_fsm::{Cluster, DeployKind};
 use mill_model::problem::Problem;
 use mill_model::traffic::{DURATIONS_MS, Traffic};

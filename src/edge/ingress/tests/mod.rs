@@ -13,8 +13,8 @@ use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddrV4, TcpListener};
 use std::time::Duration;
 
-use mill_drivers::ingress::label;
-use mill_drivers::seal::{ClusterKey, Seal as _};
+use mill_drivers_network::ingress::label;
+use mill_drivers_pki::seal::{ClusterKey, Seal as _};
 use mill_model::ingress::{IngressHost, IngressPath, SealedCertificate};
 use mill_model::limits::{INGRESS_HEAD_BYTES_MAX, INGRESS_THREADS_MAX};
 use mill_model::route::Route;
@@ -57,7 +57,7 @@ impl Node {
     fn with(timings: Timings) -> Self {
         let home = tempfile::tempdir().unwrap();
         std::fs::create_dir(home.path().join("keys")).unwrap();
-        let key = home.path().join(mill_drivers::node_files::CLUSTER_KEY);
+        let key = home.path().join(mill_drivers_pki::node_files::CLUSTER_KEY);
         std::fs::write(&key, ClusterKey::generate().text()).unwrap();
         std::fs::set_permissions(&key, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
         let ports: BTreeMap<_, _> = [(Scheme::Http, reserve_port()), (Scheme::Https, reserve_port())].into();

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use mill_control::leader::transfers::{group_of, new_transfer};
-use mill_drivers::disk::Crash;
+use mill_drivers_storage::disk::Crash;
 use mill_fsm::mirror::Mirror;
 use mill_fsm::transfer::TransferKind;
 use mill_fsm::{Cluster, DataCommand};

@@ -6,7 +6,7 @@ use mill_control::leader::availability::requirements;
 use mill_control::leader::mirrors::switch_target;
 use mill_control::leader::transfers::{choose_node, group_of, new_transfer, pass_over};
 use mill_control::leader::{DownNodes, forecast};
-use mill_drivers::disk::Crash;
+use mill_drivers_storage::disk::Crash;
 use mill_fsm::transfer::TransferKind;
 use mill_fsm::{Cluster, Command, DataCommand, DeployKind};
 use mill_model::availability::Availability;
