@@ -1,5 +1,6 @@
 //! Runs the linters.
 
+use crate::inputs::Check;
 use crate::shell::{CommandError, Shell, say};
 use crate::tally::{Outcome, Tally, whole};
 use crate::workspace::{SELECTION, Workspace};
@@ -12,7 +13,10 @@ pub(crate) fn static_checks(house: &Workspace, tally: &mut Tally) {
         let clippy = house.cargo().args(["clippy", "--all-targets", "--quiet"]).args(SELECTION);
         whole(clippy.args(["--", "-D", "warnings"]))
     });
-    tally.step("macOS and Windows", || portable::check(house).map(|()| Outcome::passed()));
+    tally.step("macOS and Windows", || {
+        let client = Check { name: "portable", package: "mill", targets: &portable::TARGETS };
+        client.run_if_changed(house, || portable::check(house).map(|()| Outcome::passed()))
+    });
     tally.step("deny", || {
         let shell = install::deny(house).within(&house.top);
         whole(shell.args(["--locked", "check", "--hide-inclusion-graph", "bans", "licenses", "sources"]))

@@ -13,6 +13,7 @@ mod demo;
 mod dist;
 mod failures;
 mod guard;
+mod inputs;
 mod install;
 mod lint;
 mod portable;

@@ -6,7 +6,7 @@ use crate::install;
 use crate::shell::{CommandError, Shell};
 use crate::workspace::Workspace;
 
-const TARGETS: [&str; 2] = ["aarch64-apple-darwin", "x86_64-pc-windows-msvc"];
+pub(crate) const TARGETS: [&str; 2] = ["aarch64-apple-darwin", "x86_64-pc-windows-msvc"];
 
 /// The newest release for which conda-forge has the standard libraries of both targets. It is older than the
 /// workspace's `rust-version`.

@@ -7,6 +7,7 @@ use crate::code_size;
 use crate::deb;
 use crate::debian;
 use crate::dist;
+use crate::inputs::Check;
 use crate::install;
 use crate::lint::{advisories, static_checks};
 use crate::prerequisites::is_there;
@@ -64,7 +65,10 @@ pub(crate) fn ci(house: &Workspace) -> Result<ExitCode, CommandError> {
     tally.step("code size", || code_size::check(house).map(Outcome::all_of));
     tally.step("package", || deb::of_scenarios(house, Profile::Dev).map(|()| Outcome::passed()));
     static_checks(house, &mut tally);
-    tally.step("simulation", || counted(sim(house).args(LONGER_SIMULATION)));
+    tally.step("simulation", || {
+        let simulation = Check { name: "simulation", package: "mill-sim", targets: &[] };
+        simulation.run_if_changed(house, || counted(sim(house).args(LONGER_SIMULATION)))
+    });
     let releases = previous_version::untested(house)?;
     if !releases.is_empty() {
         tally.step("old releases", || previous_version::build(house, releases).map(|()| Outcome::passed()));

@@ -39,7 +39,11 @@ impl Outcome {
         Self { passed, ..Self::default() }
     }
 
-    fn trouble(trouble: &CommandError) -> Self {
+    pub(crate) const fn is_success(&self) -> bool {
+        self.failed == 0
+    }
+
+    pub(crate) fn trouble(trouble: &CommandError) -> Self {
         Self { failed: 1, failures: vec![trouble.to_string()], ..Self::default() }
     }
 }
