@@ -2,7 +2,7 @@
 //!
 //! - `VOLUME.incoming-STAMP` is filled by a transfer, or is a standby copy ([`mill_drivers_storage::volumes::StandbyCopy`]).
 //! - `VOLUME.retired-STAMP` was the volume until one.
-//! - `VOLUME.replaced-TIME` is a retired copy that is kept for a day ([`replaced`]).
+//! - `VOLUME.replaced-TIME` is a retired copy that is kept for a day ([`super::replaced`]).
 //! - `VOLUME.snapshot-…` is read by a backup.
 //!
 //! # Why
@@ -17,12 +17,17 @@ use mill_drivers_system::{files, host, mounts};
 use mill_model::volume::reservable;
 use mill_model::{Bytes, Timestamp};
 
-use super::image::{Image, sync_parent};
-use super::{replaced, stamp};
+use super::image::Image;
+use super::image_file::sync_parent;
+use super::{foreign, stamp};
 
 /// The file in an incoming copy that has the stamp of the data that it replaces.
 const REPLACES: &str = "replaces";
 
+/// The file in an incoming copy that has the time of the replaced copy with its data.
+pub(super) const SOURCE: &str = "source";
+
+pub(super) const REPLACED: &str = "replaced";
 const SNAPSHOT: &str = "snapshot-";
 
 /// Makes the directory of an incoming copy, and returns the place of its files.
@@ -52,17 +57,27 @@ pub(super) fn replaced_stamp(point: &Path, stamp: Option<Timestamp>) -> Option<O
     Some(text.parse().ok().map(Timestamp))
 }
 
+/// Returns the directory that has the data of an incoming copy: a replaced copy, or its own.
+pub(super) fn source_of(point: &Path, incoming: &Path) -> Result<PathBuf, VolumeError> {
+    let file = incoming.join(SOURCE);
+    match std::fs::read_to_string(&file) {
+        Ok(time) => Ok(beside(point, REPLACED, time.parse().ok().map(Timestamp))),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(incoming.to_owned()),
+        Err(error) => Err(system("read", &file)(error)),
+    }
+}
+
 /// Makes the data at a volume's directory that of this stamp: an incoming copy, if there is one.
 pub(super) fn claim(point: &Path, stamp: Option<Timestamp>) -> Result<(), VolumeError> {
     if !is_incoming(point, stamp)? {
-        return stamp::claim(point, stamp);
+        return foreign::claim(point, stamp);
     }
     let directory = beside(point, "incoming", stamp);
-    let source = replaced::source_of(point, &directory)?;
+    let source = source_of(point, &directory)?;
     if let Some(old) = replaced_stamp(point, stamp) {
         retire(point, old)?;
     }
-    stamp::claim(point, stamp)?;
+    foreign::claim(point, stamp)?;
     if !Image::at(point).exists()? && !stamp::has_files(point)? {
         rename(&source.join("data"), point)?;
         sync_parent(point)?;

@@ -23,7 +23,7 @@ use mill_model::Timestamp;
 use mill_model::spec::paths_overlap;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
-use super::{copies, stamp};
+use super::{copies, foreign, stamp};
 
 /// Contents of the marker in the first step and at the end. In between it has the new stamp.
 const SAVING: &str = "saving";
@@ -46,7 +46,7 @@ pub(super) fn install(
     let saved = stamp.unwrap_or_default().0.to_string();
     if copies::is_incoming(point, stamp)? && step.as_ref() != Some(&saved) {
         if step.as_deref() != Some(SAVING) {
-            stamp::claim(point, FOREIGN)?;
+            foreign::claim(point, FOREIGN)?;
             write_marker(point, SAVING)?;
         }
         save(point, source).map_err(system("keep the files of", source.mount.source.as_ref()))?;
@@ -215,7 +215,7 @@ mod tests {
             }
             node.install().unwrap();
             assert_eq!(names(&node.directory), ["new"]);
-            let aside: Vec<_> = stamp::list_aside(&node.point).iter().flat_map(|path| names(path)).collect();
+            let aside: Vec<_> = foreign::list(&node.point).iter().flat_map(|path| names(path)).collect();
             assert_eq!(aside, Vec::from_iter(has_files.then_some("old")));
         }
     }

@@ -20,9 +20,9 @@ use rustix::io::Errno;
 use rustix::mount::UnmountFlags;
 use tracing::info;
 
+use super::foreign;
 use super::image::Image;
 use super::programs::{enlarge, rewrite, run};
-use super::stamp;
 
 pub(super) const EXTENSION: &str = "disk";
 
@@ -102,7 +102,7 @@ impl DiskPoint {
     }
 
     pub(super) fn status(&self) -> Option<VolumeStatus> {
-        let set_aside = stamp::list_aside(&self.data().ok()?);
+        let set_aside = foreign::list(&self.data().ok()?);
         Some(VolumeStatus { set_aside, ..Image::at(&self.0).usage(None) })
     }
 

@@ -14,19 +14,18 @@
 
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use mill_drivers_storage::volumes::{VolumeError, VolumeStatus, system};
-use mill_drivers_system::{error_chain, files, host};
-use mill_model::volume::reservable;
+use mill_drivers_system::{error_chain, files};
 use mill_model::{Bytes, Timings, limits};
-use rustix::fs::{FallocateFlags, IFlags};
 use rustix::io::Errno;
 use rustix::mount::UnmountFlags;
 use tracing::{info, warn};
 
 use super::block::{OpenDevice, has_large_sectors};
+use super::image_file::{self, file_system_size, reserve, sync_parent};
 use super::loopback::{is_mounted, remove_lost_and_found};
 use super::mapped_image::{self, MappedImage};
 use super::mirror::{self, Mark};
@@ -38,8 +37,7 @@ const MOUNT_OPTIONS: &str = "loop,nodev,nosuid,errors=remount-ro";
 /// The layout that mke2fs gives to file systems below 512 MB, with the smallest of their journals.
 const DENSE_OPTIONS: [&str; 6] = ["-b", "1024", "-i", "4096", "-J", "size=1"];
 
-/// The largest sector of a disk. A mirrored file system must have blocks of at least its disk's sectors.
-const LARGE_BLOCK_BYTES: u64 = 4096;
+/// Blocks of [`image_file::LARGE_BLOCK_BYTES`].
 const LARGE_BLOCK_OPTIONS: [&str; 2] = ["-b", "4096"];
 
 /// The image that is mounted at a directory, and lies beside it.
@@ -53,7 +51,7 @@ pub(super) struct Image {
 impl Image {
     pub(super) fn at(point: &Path) -> Self {
         Self {
-            file: point.with_extension("img"),
+            file: image_file::path(point),
             point: point.to_owned(),
             growth_mark: point.with_extension("grows"),
         }
@@ -71,7 +69,7 @@ impl Image {
         let fresh = self.file.with_extension("new");
         // A program of an earlier daemon may still write to the old one.
         files::remove(&fresh).map_err(system("remove", &fresh))?;
-        let file = create_file(&fresh)?;
+        let file = image_file::create(&fresh)?;
         let made = async {
             reserve(&fresh, size)?;
             // No blocks are kept for root. Discarding would give the reserved room back.
@@ -91,7 +89,7 @@ impl Image {
 
     /// Creates its file without any content, for a mirror to fill.
     pub(super) fn create_empty(&self) -> Result<(), VolumeError> {
-        create_file(&self.file).map(drop)
+        image_file::create(&self.file).map(drop)
     }
 
     /// Has it mounted, repaired and at least this large, as far as its other users allow. It isn't unmounted while `is_awaited`,
@@ -201,14 +199,6 @@ impl Image {
         status
     }
 
-    /// Takes back the room that was given away: a loop device turns `fstrim` and the zeroing of inode tables into holes.
-    pub(super) fn fill_holes(&self) -> Result<(), VolumeError> {
-        match std::fs::metadata(&self.file) {
-            Ok(file) if files::disk_bytes(&file) < file.len() => reserve(&self.file, Bytes(file.len())),
-            _ => Ok(()),
-        }
-    }
-
     /// Gives the free blocks of the mounted file system back to the node's disk.
     pub(super) async fn trim(&self) -> Result<(), VolumeError> {
         // A killed daemon may have left the device as a snapshot's origin, which doesn't pass discards on.
@@ -232,12 +222,6 @@ impl Image {
 
     pub(super) fn length(&self) -> Result<Bytes, VolumeError> {
         Ok(Bytes(std::fs::metadata(&self.file).map_err(system("look at", &self.file))?.len()))
-    }
-
-    /// Returns true if its file system can't be mounted through a device with direct I/O.
-    pub(super) fn has_too_small_blocks(&self) -> bool {
-        has_large_sectors(&self.file)
-            && file_system_size(&self.file).is_ok_and(|(size, block)| size.0 > 0 && block < LARGE_BLOCK_BYTES)
     }
 
     pub(super) fn grows(&self) -> bool {
@@ -391,53 +375,4 @@ impl Image {
         let device = std::fs::read_link(format!("/sys/dev/block/{major}:{minor}"))?;
         Ok(device.file_name().unwrap_or_default().into())
     }
-}
-
-/// Returns the size of the ext4 in a file, and that of its blocks (`struct ext4_super_block` in fs/ext4/ext4.h).
-fn file_system_size(path: &Path) -> io::Result<(Bytes, u64)> {
-    const SUPERBLOCK_AT: u64 = 1024;
-    const BLOCKS_LOW_AT: u64 = 0x4;
-    const BLOCK_SHIFT_AT: u64 = 0x18;
-    const BLOCKS_HIGH_AT: u64 = 0x150;
-
-    let file = File::open(path)?;
-    let field = |offset: u64| {
-        let mut bytes = [0; 4];
-        file.read_exact_at(&mut bytes, SUPERBLOCK_AT + offset).map(|()| u32::from_le_bytes(bytes))
-    };
-    let block = 1024_u64 << field(BLOCK_SHIFT_AT)?.min(6);
-    let blocks = u64::from(field(BLOCKS_HIGH_AT)?) << 32 | u64::from(field(BLOCKS_LOW_AT)?);
-    Ok((Bytes(blocks.saturating_mul(block)), block))
-}
-
-fn create_file(path: &Path) -> Result<File, VolumeError> {
-    let file = File::create(path).map_err(system("create", path))?;
-    // btrfs would need new room for each block that is written again. Other file systems refuse the flag.
-    let _ = rustix::fs::ioctl_getflags(&file)
-        .and_then(|flags| rustix::fs::ioctl_setflags(&file, flags | IFlags::NOCOW));
-    Ok(file)
-}
-
-/// Takes room on the node's disk for the whole file, unless too little would stay free.
-pub(super) fn reserve(path: &Path, size: Bytes) -> Result<(), VolumeError> {
-    let file = File::options().write(true).open(path).map_err(system("open", path))?;
-    let held = files::disk_bytes(&file.metadata().map_err(system("look at", path))?);
-    let room = host::disk(path).map_or(Bytes(u64::MAX), |disk| reservable(disk.free, disk.size));
-    let no_room = VolumeError::NoRoom { size, room: Bytes(room.0.saturating_add(held) >> 20 << 20) };
-    if size.0.saturating_sub(held) > room.0 {
-        return Err(no_room);
-    }
-    match rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, size.0) {
-        Ok(()) => Ok(()),
-        // Some file systems can't: ZFS, and NFS before 4.2.
-        Err(Errno::OPNOTSUPP) => file.set_len(size.0).map_err(system("size", path)),
-        Err(Errno::NOSPC) => Err(no_room),
-        Err(errno) => Err(system("reserve room for", path)(errno.into())),
-    }
-}
-
-/// Without it a power loss could take the new name away.
-pub(super) fn sync_parent(path: &Path) -> Result<(), VolumeError> {
-    let parent = path.parent().unwrap_or(path);
-    files::sync(parent).map_err(system("write", parent))
 }

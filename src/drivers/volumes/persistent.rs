@@ -37,7 +37,7 @@ use self::volume::LocalVolume;
 use super::device_snapshot::MapperSnapshot;
 use super::disk::{self, DiskPoint};
 use super::image::Image;
-use super::{copies, directory, inspect, stamp};
+use super::{copies, directory, foreign, image_file, inspect, stamp};
 
 /// Persistent volumes below one directory, which nothing else uses.
 #[derive(Debug, Clone)]
@@ -335,7 +335,7 @@ impl Volumes for LocalVolumes {
         }
         let look = |point: &Path| {
             let status = Image::at(point).status().or_else(|| point.is_dir().then(VolumeStatus::default));
-            Ok(status.map(|status| VolumeStatus { set_aside: stamp::list_aside(point), ..status }))
+            Ok(status.map(|status| VolumeStatus { set_aside: foreign::list(point), ..status }))
         };
         let mut status = volume.off_thread(look).await.ok()??;
         if status.size.is_none() {
@@ -351,7 +351,7 @@ impl Volumes for LocalVolumes {
         if volume.off_thread(super::replaced::is_reverting).await? {
             return Ok(());
         }
-        volume.off_thread(|point| Image::at(point).fill_holes()).await
+        volume.off_thread(|point| image_file::fill_holes(&image_file::path(point))).await
     }
 
     async fn has(&self, id: &VolumeId, stamp: Option<Timestamp>) -> Result<bool, VolumeError> {

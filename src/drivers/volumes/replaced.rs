@@ -14,14 +14,10 @@ use mill_drivers_system::files;
 use mill_model::volume::FormerRole;
 use mill_model::{Bytes, Timestamp};
 
-use super::copies::{self, beside};
-use super::image::{Image, sync_parent};
+use super::copies::{self, REPLACED, SOURCE, beside, source_of};
+use super::image::Image;
+use super::image_file::sync_parent;
 use super::{disk, stamp};
-
-const KIND: &str = "replaced";
-
-/// The file in an incoming copy that has the time of the replaced copy with its data.
-const SOURCE: &str = "source";
 
 /// The file that marks a copy as reclaimable. It has the number of bytes that the copy takes.
 const RECLAIMABLE: &str = "reclaimable";
@@ -29,7 +25,7 @@ const RECLAIMABLE: &str = "reclaimable";
 pub(super) fn keep(point: &Path, stamp: Option<Timestamp>, at: Timestamp) -> Result<(), VolumeError> {
     copies::retire(point, stamp)?;
     let retired = beside(point, "retired", stamp);
-    match fs::rename(&retired, beside(point, KIND, Some(at))) {
+    match fs::rename(&retired, beside(point, REPLACED, Some(at))) {
         Ok(()) => sync_parent(point),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         Err(error) => Err(system("rename", &retired)(error)),
@@ -38,14 +34,14 @@ pub(super) fn keep(point: &Path, stamp: Option<Timestamp>, at: Timestamp) -> Res
 
 pub(super) fn keep_deleted(point: &Path, stamp: Option<Timestamp>, at: Timestamp) -> Result<(), VolumeError> {
     keep(point, stamp, newest_time(point, at))?;
-    stamp::list_beside(point, KIND).iter().try_for_each(|directory| mark_as_reclaimable(directory))
+    stamp::list_beside(point, REPLACED).iter().try_for_each(|directory| mark_as_reclaimable(directory))
 }
 
 pub(super) fn keep_standby(point: &Path, stamp: Timestamp, at: Timestamp) -> Result<(), VolumeError> {
     let incoming = beside(point, "incoming", Some(stamp));
     Image::at(&incoming.join("data")).release()?;
     mark_as_reclaimable(&incoming)?;
-    let kept = beside(point, KIND, Some(newest_time(point, at)));
+    let kept = beside(point, REPLACED, Some(newest_time(point, at)));
     fs::rename(&incoming, kept).map_err(system("rename", &incoming))?;
     sync_parent(point)
 }
@@ -99,7 +95,7 @@ pub(super) fn list(directory: &Path) -> Vec<ReplacedCopy> {
 }
 
 pub(super) fn stage(point: &Path, at: Timestamp, copy: NewCopy) -> Result<(), VolumeError> {
-    let directory = beside(point, KIND, Some(at));
+    let directory = beside(point, REPLACED, Some(at));
     fs::metadata(&directory).map_err(system("find", &directory))?;
     let file = copies::stage(point, copy)?.with_file_name(SOURCE);
     files::replace(&file, &[at.0.to_string().as_bytes()]).map_err(system("write", &file))
@@ -115,35 +111,25 @@ pub(super) fn is_reverting(point: &Path) -> Result<bool, VolumeError> {
 }
 
 pub(super) fn image(point: &Path, at: Timestamp) -> Image {
-    Image::at(&beside(point, KIND, Some(at)).join("data"))
-}
-
-/// Returns the directory that has the data of an incoming copy: a replaced copy, or its own.
-pub(super) fn source_of(point: &Path, incoming: &Path) -> Result<PathBuf, VolumeError> {
-    let file = incoming.join(SOURCE);
-    match fs::read_to_string(&file) {
-        Ok(time) => Ok(beside(point, KIND, time.parse().ok().map(Timestamp))),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(incoming.to_owned()),
-        Err(error) => Err(system("read", &file)(error)),
-    }
+    Image::at(&beside(point, REPLACED, Some(at)).join("data"))
 }
 
 /// Gives a copy the time 0, which has expired. If its removal is interrupted, the rest is never offered, and is removed later.
 pub(super) fn expire(point: &Path, at: Timestamp) -> Result<PathBuf, VolumeError> {
-    let directory = beside(point, KIND, Some(at));
+    let directory = beside(point, REPLACED, Some(at));
     for incoming in stamp::list_beside(point, "incoming-") {
         if source_of(point, &incoming)? == directory {
             return Err(VolumeError::Reverting);
         }
     }
-    let expired = beside(point, KIND, Some(Timestamp(0)));
+    let expired = beside(point, REPLACED, Some(Timestamp(0)));
     copies::remove_all(&expired)?;
     files::unless_gone(fs::rename(&directory, &expired)).map_err(system("rename", &directory))?;
     Ok(expired)
 }
 
 pub(super) fn remove_all(point: &Path) -> Result<(), VolumeError> {
-    stamp::list_beside(point, KIND).iter().try_for_each(|directory| copies::remove_all(directory))
+    stamp::list_beside(point, REPLACED).iter().try_for_each(|directory| copies::remove_all(directory))
 }
 
 fn mark_as_reclaimable(directory: &Path) -> Result<(), VolumeError> {
@@ -157,10 +143,10 @@ fn mark_as_reclaimable(directory: &Path) -> Result<(), VolumeError> {
 
 /// Returns `at`, or a later time if a copy has that or a later one. They come from the clocks of several nodes.
 fn newest_time(point: &Path, at: Timestamp) -> Timestamp {
-    let times = stamp::list_beside(point, KIND).into_iter().filter_map(|directory| time_of(&directory));
+    let times = stamp::list_beside(point, REPLACED).into_iter().filter_map(|directory| time_of(&directory));
     times.map(|time| Timestamp(time.0.saturating_add(1))).fold(at, Timestamp::max)
 }
 
 fn time_of(directory: &Path) -> Option<Timestamp> {
-    directory.extension()?.to_str()?.strip_prefix(KIND)?.strip_prefix('-')?.parse().ok().map(Timestamp)
+    directory.extension()?.to_str()?.strip_prefix(REPLACED)?.strip_prefix('-')?.parse().ok().map(Timestamp)
 }

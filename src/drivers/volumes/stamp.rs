@@ -1,7 +1,4 @@
 //! Tells a volume's own data from foreign data of the same name, by the file `VOLUME.stamp`.
-//!
-//! Foreign data comes from another cluster, or from a volume that was given up while this machine was away. It is never
-//! removed, but renamed to `VOLUME.aside-N` or `VOLUME.aside-N.img`.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -10,11 +7,6 @@ use mill_drivers_storage::volumes::{VolumeError, system};
 use mill_drivers_system::files;
 use mill_model::Timestamp;
 use mill_model::volume::{SyncMark, SyncNumber};
-use tracing::warn;
-
-use super::image::{Image, sync_parent};
-
-const ASIDE: &str = "aside-";
 
 /// Stands for the stamp of an early version's data, which has none.
 pub(super) const UNSTAMPED: &str = "unstamped";
@@ -27,28 +19,6 @@ pub(super) fn matches(point: &Path, stamp: Option<Timestamp>) -> Result<bool, Vo
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(stamp.is_none()),
         Err(error) => Err(system("read", &path)(error)),
     }
-}
-
-/// Sets foreign data aside. From then on the data at this directory has the stamp.
-pub(super) fn claim(point: &Path, stamp: Option<Timestamp>) -> Result<(), VolumeError> {
-    if matches(point, stamp)? {
-        return Ok(());
-    }
-    replace(point, stamp)
-}
-
-/// Sets any data at this directory aside, and gives the empty place a stamp.
-pub(super) fn replace(point: &Path, stamp: Option<Timestamp>) -> Result<(), VolumeError> {
-    let image = Image::at(point);
-    if image.exists()? {
-        image.release()?;
-        set_aside(point, &image.file, ".img")?;
-    }
-    super::mirror::forget(point).map_err(system("release", point))?;
-    if has_files(point)? {
-        set_aside(point, point, "")?;
-    }
-    write(point, stamp)
 }
 
 /// Gives the data at this directory a stamp, whatever it had.
@@ -102,11 +72,6 @@ pub(super) fn read_sync_mark(point: &Path) -> Result<SyncMark, VolumeError> {
     Ok(number.map_or(SyncMark::Unnumbered, SyncMark::Numbered))
 }
 
-/// Lists the foreign data that was found in a volume's place.
-pub(super) fn list_aside(point: &Path) -> Vec<PathBuf> {
-    list_beside(point, ASIDE)
-}
-
 /// Lists the paths that are the volume's with an extension that begins so.
 pub(super) fn list_beside(point: &Path, extension: &str) -> Vec<PathBuf> {
     let prefix = point.with_extension(extension).display().to_string();
@@ -126,20 +91,6 @@ pub(super) fn has_files(directory: &Path) -> Result<bool, VolumeError> {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
         Err(error) => Err(system("read", directory)(error)),
     }
-}
-
-fn set_aside(point: &Path, data: &Path, ending: &str) -> Result<(), VolumeError> {
-    let mut number = 1;
-    let aside = loop {
-        let aside = point.with_extension(format!("{ASIDE}{number}{ending}"));
-        if !aside.try_exists().map_err(system("look at", &aside))? {
-            break aside;
-        }
-        number += 1;
-    };
-    std::fs::rename(data, &aside).map_err(system("set aside", data))?;
-    warn!(path = %aside.display(), "data of another volume had this one's name, and was set aside");
-    sync_parent(&aside)
 }
 
 fn file(point: &Path) -> PathBuf {

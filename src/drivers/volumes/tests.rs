@@ -313,7 +313,7 @@ async fn crash_between_the_steps_of_a_replacement_is_made_up_for_by_the_next_mou
         let stamp = stage(&disk, 0).await;
         copies::retire(&disk.point, STAMP).unwrap();
         if steps >= 2 {
-            stamp::claim(&disk.point, stamp).unwrap();
+            foreign::claim(&disk.point, stamp).unwrap();
         }
         if steps == 3 {
             fs::rename(disk.point.with_extension("incoming-8").join("data"), &disk.point).unwrap();

@@ -20,9 +20,8 @@ use tracing::warn;
 use super::super::block::drbd::metadata::Content;
 use super::super::block::drbd::{self, Drbd, Resource, metadata};
 use super::super::block::{LoopDevice, OpenDevice};
-use super::super::image::Image;
 use super::super::mapped_image::{self, MappedImage};
-use super::super::stamp;
+use super::super::{image_file, stamp};
 use super::flush_bypass::FlushBypass;
 use super::{Mark, users};
 
@@ -47,7 +46,7 @@ impl MirrorDevice {
             digest.update("/");
         }
         let name = format!("{}{:.24}", drbd::PREFIX, hex(&digest.finalize()));
-        Self { point: point.to_owned(), image: Image::at(point).file, name }
+        Self { point: point.to_owned(), image: image_file::path(point), name }
     }
 
     pub(crate) fn resource(&self) -> io::Result<Option<Resource>> {
@@ -99,7 +98,7 @@ impl MirrorDevice {
 
     /// Makes the device primary, with the whole image. A mounted volume moves onto it.
     pub(crate) fn serve(&self, copy: &MirrorCopy) -> io::Result<()> {
-        if Image::at(&self.point).has_too_small_blocks() {
+        if image_file::has_too_small_blocks(&self.image) {
             return Err(io::Error::other("its file system has smaller blocks than the disk has sectors"));
         }
         let drbd = Drbd::load()?;
@@ -178,7 +177,7 @@ impl MirrorDevice {
         }
         self.remove()?;
         // The next daemon would do this, which changes the image's time.
-        Image::at(&self.point).fill_holes().map_err(io::Error::other)?;
+        image_file::fill_holes(&self.image).map_err(io::Error::other)?;
         files::sync(&self.image)?;
         files::sync(&self.metadata_path())?;
         Mark { clean_at: Some(self.modified_at()?), ..mark }.write(&self.point)
@@ -330,7 +329,7 @@ impl MirrorDevice {
                 None => metadata::is_ahead(&self.metadata_path())?,
             },
             is_clean: has_data && mark.and_then(|mark| mark.clean_at) == Some(self.modified_at()?),
-            has_too_small_blocks: has_data && Image::at(&self.point).has_too_small_blocks(),
+            has_too_small_blocks: has_data && image_file::has_too_small_blocks(&self.image),
         })
     }
 

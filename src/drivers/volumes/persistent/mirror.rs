@@ -21,11 +21,12 @@ use tracing::{info, warn};
 
 use super::volume::LocalVolume;
 use super::{LocalVolumes, with_extension};
-use crate::image::{Image, reserve, sync_parent};
+use crate::image::Image;
+use crate::image_file::{reserve, sync_parent};
 use crate::loopback::is_mounted;
 use crate::mapped_image::MappedImage;
 use crate::mirror::{self, Mark, MirrorDevice};
-use crate::{copies, stamp};
+use crate::{copies, foreign, stamp};
 
 /// Time for which writing a volume's cache may make no progress. If the peer fails meanwhile, that hangs until the caller has acted on
 /// the failure.
@@ -358,7 +359,7 @@ fn create_image(point: &Path, copy: &MirrorCopy) -> Result<bool, VolumeError> {
     // Only this node's own copy may be overwritten. The mark comes first, so that a crash leaves no image without one.
     let mark = Mark::read_own(point, copy).map_err(system("read the mark of", point))?;
     if mark.is_none() || !stamp::matches(point, copy.stamp)? {
-        stamp::replace(point, copy.stamp)?;
+        foreign::replace(point, copy.stamp)?;
         Mark::of(copy, MirrorEpoch::default()).write(point).map_err(system("mark", point))?;
     }
 

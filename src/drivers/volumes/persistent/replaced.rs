@@ -17,7 +17,7 @@ use tracing::{info, warn};
 
 use super::{LocalVolume, LocalVolumes};
 use crate::image::Image;
-use crate::{copies, directory, replaced};
+use crate::{copies, directory, image_file, replaced};
 
 #[async_trait]
 impl ReplacedCopies for LocalVolumes {
@@ -51,7 +51,7 @@ impl ReplacedCopies for LocalVolumes {
         if let Some(present) = copy.replaces {
             volume.give_back_free_space(&turn, present).await;
         }
-        volume.off_thread(move |point| replaced::image(point, at).fill_holes()).await
+        volume.off_thread(move |point| image_file::fill_holes(&replaced::image(point, at).file)).await
     }
 
     async fn remove_replaced(&self, copy: &ReplacedCopy) -> Result<(), VolumeError> {
@@ -177,7 +177,7 @@ impl LocalVolumes {
         let measure = move |point: &Path| {
             let mut data = point.to_owned();
             if copies::is_incoming(point, stamp)? {
-                data = replaced::source_of(point, &copies::beside(point, "incoming", stamp))?.join("data");
+                data = copies::source_of(point, &copies::beside(point, "incoming", stamp))?.join("data");
             }
             Ok(Image::at(&data).file.metadata().map_or(0, |file| files::disk_bytes(&file)))
         };
@@ -237,7 +237,7 @@ impl LocalVolume {
     ) -> Result<(), VolumeError> {
         let find = move |point: &Path| {
             let incoming = copies::beside(point, "incoming", Some(stamp));
-            let source = replaced::source_of(point, &incoming)?;
+            let source = copies::source_of(point, &incoming)?;
             let data = source.join("data");
             if source == incoming || !Image::at(&data).exists()? {
                 return Ok(None);

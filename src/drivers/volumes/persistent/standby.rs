@@ -14,7 +14,8 @@ use mill_model::volume::{SyncMark, SyncNumber};
 use mill_model::{Timestamp, VolumeId};
 
 use super::{LocalVolumes, has};
-use crate::image::{Image, sync_parent};
+use crate::image::Image;
+use crate::image_file::sync_parent;
 use crate::{copies, stamp};
 
 const DIVERGED: &str = "before-failover";

@@ -13,7 +13,8 @@ use tracing::warn;
 
 use super::has;
 use crate::disk::DiskPoint;
-use crate::image::{Image, sync_parent};
+use crate::image::Image;
+use crate::image_file::sync_parent;
 use crate::{copies, stamp};
 
 #[derive(Debug, Default)]
