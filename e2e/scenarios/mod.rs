@@ -299,7 +299,7 @@ pub const AREAS: &[(&[&str], &[Scenario])] = &[
     (&["src/cli/commands/adopt/", "src/local/docker/", "actors/monitor/docker_check.rs"], &[ADOPTION]),
     (&["actors/keys/", "actors/monitor/expiry.rs", "src/api/client/"], &[ca_ends::CA_ENDS]),
     (
-        &["src/cli/project/", "src/compose/", "src/fsm/storage.rs"],
+        &["src/cli/deploy/", "src/compose/", "src/fsm/storage.rs"],
         &[
             compose_data::ON_THREE,
             own_data::DIRECTORY,
@@ -323,14 +323,14 @@ pub const AREAS: &[(&[&str], &[Scenario])] = &[
     ),
     (&["src/api/", "actors/http/"], &[api::DESCRIBED, refusals::REQUESTS, api::OUTLIVES, init::INIT]),
     (
-        &["actors/monitor/", "actors/http/dashboard/", "src/cli/console/"],
+        &["actors/monitor/", "actors/http/dashboard/", "src/cli/interactive/console/"],
         &[bad_day::BAD_DAY, day_two::DAY_TWO],
     ),
     (&["src/fsm/quota/", "actors/http/resources/deploys/"], &[previews::GREEDY]),
     (&["src/drivers/network/acme/", "src/control/certificates.rs"], &[previews::WILDCARD]),
     (
         &[
-            "src/cli/image/",
+            "src/cli/storage/image/",
             "src/local/builder/",
             "src/local/image/",
             "actors/http/resources/builder.sh",

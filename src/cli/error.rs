@@ -11,8 +11,8 @@ use mill_config::{Diagnostics, RenderOptions};
 use serde::Serialize;
 
 use crate::exit::Exit;
-use crate::hints::Scope;
-use crate::style::{Colour, Terminal, printable};
+use crate::ui::hints::Scope;
+use crate::ui::style::{Colour, Terminal, printable};
 
 /// Failure of a command.
 #[derive(Debug, Serialize)]

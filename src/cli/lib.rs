@@ -7,68 +7,19 @@
 //!
 //! The commands that work on the machine of a node ([`NodeCommand`]) are only read here.
 
-mod attach;
-mod attachments;
-mod changing_commands;
-mod cloud_provider;
+mod app;
 mod commands;
-mod complete;
-mod config_file;
 mod connection;
-mod console;
-mod contexts;
-mod copy;
-mod deploy_report;
-mod dispatch;
+mod deploy;
 mod error;
-pub mod escape;
-mod exec;
 mod exit;
-mod follow;
-mod forwarding;
-mod grace;
-mod hints;
-mod image;
-mod invocation;
-mod leading_options;
-mod logins;
-mod logs;
+mod interactive;
 mod machines;
-mod man;
-mod membership;
-mod name_args;
-mod names;
-mod node;
-mod node_args;
-mod node_commands;
-mod overview;
 mod own_version;
-mod preview_check;
-mod project;
-mod readiness;
-mod remote;
-mod render;
-mod run_target;
-mod screen;
-mod secret_input;
-mod selection;
-mod shell;
-mod style;
-mod tasks;
-mod text_file;
+mod source;
+mod storage;
 pub mod ui;
-mod unknown_command;
-mod usage_errors;
-mod variables;
-mod volumes;
-mod workload;
 
-#[cfg(test)]
-mod docs;
-#[cfg(test)]
-mod fixtures;
-#[cfg(test)]
-mod golden;
 #[cfg(test)]
 mod tests;
 
@@ -77,26 +28,29 @@ use std::ffi::OsString;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use futures::future::LocalBoxFuture;
 
+pub use self::app::complete::{SupportedShell, answer as complete};
+pub use self::app::man::pages as man_pages;
+pub use self::app::node_args::{CONFIG_FILE, NodeArgs, SOCKET};
+pub use self::app::node_commands::{CleanArgs, DaemonArgs, DevArgs, NodeCommand, PackageArgs, PlaneArgs};
+use self::app::usage_errors::{tell, with_own_exit_code};
+use self::app::{
+    changing_commands, complete, dispatch, leading_options, man, node, overview, preview_check, selection,
+};
 pub use self::commands::backup::{BackupSettings, is_backup, write_scheduled as write_backup};
 pub use self::commands::doctor;
 use self::commands::{
-    actors, adopt, allocs, backup, cert, compose, context, cp, dashboard, deploy, dns, down, drain, env,
-    events, history, init, inspect, join, kill, login, maintenance, mesh, nodes, notify, plan, port_forward,
-    promote, provider, ps, rebalance, recover, registry, restart, rollback, routes, run, scale, secret,
-    services, settings, ship, spawn, status, stop, token, top, undeploy, unseal, up, version, volume, why,
+    actors, adopt, allocs, backup, cert, compose, context, cp, dashboard, dns, down, drain, env, events,
+    history, init, inspect, join, kill, login, maintenance, mesh, nodes, notify, plan, port_forward, promote,
+    provider, ps, rebalance, recover, registry, restart, rollback, routes, run, scale, secret, services,
+    settings, ship, spawn, status, stop, token, top, undeploy, unseal, up, version, volume, why,
 };
-pub use self::complete::{SupportedShell, answer as complete};
+use self::connection::invocation::{self, Invocation};
+pub use self::connection::shell::Shell;
+pub use self::connection::text_file::read_text;
 pub use self::error::CliError;
 pub use self::exit::Exit;
-use self::invocation::Invocation;
 pub use self::machines::set_release_url;
-pub use self::man::pages as man_pages;
-pub use self::node_args::{CONFIG_FILE, NodeArgs, SOCKET};
-pub use self::node_commands::{CleanArgs, DaemonArgs, DevArgs, NodeCommand, PackageArgs, PlaneArgs};
 pub use self::own_version::set_version;
-pub use self::shell::Shell;
-pub use self::text_file::read_text;
-use self::usage_errors::{tell, with_own_exit_code};
 
 /// Name of the program.
 const PROGRAM: &str = "mill";
@@ -127,7 +81,7 @@ enum Command {
     Adopt(Box<adopt::AdoptArgs>),
     #[command(alias = "validate")]
     Plan(Box<plan::PlanArgs>),
-    Deploy(Box<deploy::DeployArgs>),
+    Deploy(Box<commands::deploy::DeployArgs>),
     Promote(promote::PromoteArgs),
     Rollback(rollback::RollbackArgs),
     History(history::HistoryArgs),
@@ -242,7 +196,7 @@ pub enum Parsed {
 pub struct Client {
     command: Box<Command>,
     json: bool,
-    scope: hints::Scope,
+    scope: ui::Scope,
     line: Box<selection::CommandLine>,
 }
 
@@ -264,9 +218,9 @@ fn parse(args: impl IntoIterator<Item: Into<OsString>>) -> Result<Client, clap::
     let matches = command.try_get_matches_from(&words)?;
     let innermost = std::iter::successors(Some(&matches), |outer| Some(outer.subcommand()?.1)).last();
     let json = innermost.is_some_and(|matches| matches!(matches.try_get_one("json"), Ok(Some(true))));
-    let mut scope = innermost.map(|matches| hints::Scope::of(matches, Cli::command)).unwrap_or_default();
+    let mut scope = innermost.map(|matches| ui::Scope::of(matches, Cli::command)).unwrap_or_default();
     if let Some(compose) = matches.subcommand_matches("compose") {
-        scope.add_files(hints::Scope::of(compose, Cli::command));
+        scope.add_files(ui::Scope::of(compose, Cli::command));
     }
     let command = Box::new(Cli::from_arg_matches(&matches)?.command);
     Ok(Client { command, json, scope, line: Box::new(selection::CommandLine { words, matches }) })

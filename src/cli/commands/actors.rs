@@ -9,10 +9,10 @@ use mill_model::NodeName;
 use serde::Serialize;
 
 use crate::connection::ConnectionArgs;
-use crate::console;
 use crate::error::CliError;
-use crate::render::actors::render;
+use crate::interactive::console;
 use crate::ui::Ui;
+use crate::ui::render::actors::render;
 
 /// Show the live actor trees of a node
 ///
@@ -129,7 +129,7 @@ fn similar(actors: &Actors, typed: &str) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixtures;
+    use crate::tests::fixtures;
 
     #[test]
     fn a_path_that_is_not_there_is_answered_with_those_that_end_alike() {

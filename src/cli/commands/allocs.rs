@@ -5,10 +5,10 @@ use mill_api::allocs::AllocQuery;
 use mill_model::ProjectName;
 
 use crate::connection::ConnectionArgs;
+use crate::connection::invocation::Invocation;
 use crate::error::CliError;
-use crate::invocation::Invocation;
-use crate::render::allocs::render;
 use crate::ui::Ui;
+use crate::ui::render::allocs::render;
 
 /// List allocs: the service replicas and task runs assigned to nodes
 #[derive(Debug, Args)]
@@ -18,7 +18,7 @@ pub(crate) struct AllocsArgs {
     name: Option<String>,
 
     /// Filter by project
-    #[arg(short, long, value_name = "PROJECT", value_parser = crate::names::parse_project)]
+    #[arg(short, long, value_name = "PROJECT", value_parser = crate::source::names::parse_project)]
     project: Option<ProjectName>,
 
     /// Include allocs that have ended
@@ -37,7 +37,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &AllocsA
         all: args.all,
     };
     if let Some(name) = &args.name {
-        let workload = crate::workload::find(api, invocation, name).await?;
+        let workload = crate::source::workload::find(api, invocation, name).await?;
         query.project = Some(workload.project);
         query.service = Some(workload.name);
     }

@@ -13,10 +13,10 @@ use mill_model::{Issuer, Timestamp};
 use serde_json::json;
 
 use crate::connection::ConnectionArgs;
+use crate::connection::text_file::read_text;
 use crate::error::CliError;
-use crate::render::routes::or_none;
-use crate::secret_input::SecretSource;
-use crate::text_file::read_text;
+use crate::ui::render::routes::or_none;
+use crate::ui::secret_input::SecretSource;
 use crate::ui::{Align, Colour, Table, Terminal, Ui, ahead};
 
 /// Manage TLS certificates and the cluster CA
@@ -317,7 +317,7 @@ fn hosts(routes: &[HostRoute], terminal: &Terminal) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{fixtures, golden};
+    use crate::tests::{fixtures, golden};
 
     #[test]
     fn certificates_are_listed_with_their_ends() {

@@ -5,8 +5,8 @@ use mill_api::Api;
 use mill_model::NodeName;
 
 use crate::connection::ConnectionArgs;
-use crate::console::{Tab, View, has_terminal, show};
 use crate::error::CliError;
+use crate::interactive::console::{Tab, View, has_terminal, show};
 use crate::ui::Ui;
 
 /// Open the interactive terminal dashboard

@@ -6,9 +6,9 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use crate::connection;
-use crate::contexts::{self, Contexts};
+use crate::connection::contexts::{self, Contexts};
+use crate::connection::logins::{self, no_such};
 use crate::error::CliError;
-use crate::logins::{self, no_such};
 use crate::ui::{Align, Colour, Table, Terminal, Ui};
 
 /// Manage contexts (saved cluster connections)
@@ -119,8 +119,8 @@ fn show(shown: &ContextView, _: &Terminal) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::contexts::Context;
-    use crate::fixtures::Screen;
+    use crate::connection::contexts::Context;
+    use crate::tests::fixtures::Screen;
     use mill_api::Token;
     use mill_api::token::TokenKind;
     use mill_api::trust::Fingerprint;

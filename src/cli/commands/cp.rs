@@ -3,10 +3,10 @@
 use clap::Args;
 
 use crate::connection::ConnectionArgs;
-use crate::copy::{CopyPaths, Replicas, copy};
+use crate::connection::invocation::Invocation;
 use crate::error::CliError;
-use crate::invocation::Invocation;
-use crate::name_args::ProjectOption;
+use crate::interactive::copy::{CopyPaths, Replicas, copy};
+use crate::source::name_args::ProjectOption;
 use crate::ui::Ui;
 
 /// Copy files between a container and this machine

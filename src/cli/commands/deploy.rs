@@ -6,19 +6,18 @@ use clap::Args;
 use mill_api::Api;
 use mill_model::DeployId;
 
-use crate::config_file::FileArgs;
 use crate::connection::ConnectionArgs;
-use crate::deploy_report::{addresses, dns_records};
+use crate::connection::invocation::Invocation;
+use crate::deploy::intent::{Goal, Intent};
+use crate::deploy::planner::{BegunDeploy, Planner};
+use crate::deploy::policy::Audience;
+use crate::deploy::readiness::{self, Patience};
+use crate::deploy::report::{addresses, dns_records};
+use crate::deploy::{UpOptions, follow};
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::follow;
-use crate::image::BuildArgs;
-use crate::invocation::Invocation;
-use crate::project::UpOptions;
-use crate::project::intent::{Goal, Intent};
-use crate::project::planner::{BegunDeploy, Planner};
-use crate::project::policy::Audience;
-use crate::readiness::{self, Patience};
+use crate::source::FileArgs;
+use crate::storage::image::BuildArgs;
 use crate::ui::{self, Ui};
 
 /// Deploy a project from a mill.kdl or Compose file
@@ -53,7 +52,7 @@ pub(crate) struct DeployArgs {
     detach: bool,
 
     /// Show the progress of deploy N from the start, and follow it
-    #[arg(long, value_name = "N", value_parser = crate::names::parse_deploy, conflicts_with_all = ["replace", "detach", "images", "cancel"])]
+    #[arg(long, value_name = "N", value_parser = crate::source::names::parse_deploy, conflicts_with_all = ["replace", "detach", "images", "cancel"])]
     attach: Option<DeployId>,
 
     /// Cancel deploy N, or the project's running deploy, and roll back its changes
@@ -61,7 +60,7 @@ pub(crate) struct DeployArgs {
         long,
         value_name = "N",
         num_args = 0..=1,
-        value_parser = crate::names::parse_deploy,
+        value_parser = crate::source::names::parse_deploy,
         conflicts_with_all = ["replace", "images"]
     )]
     cancel: Option<Option<DeployId>>,
@@ -99,10 +98,10 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &DeployA
         readiness::services_of(&deployment.spec, |it| it.container.follows_docker() && !args.detach);
     readiness::wait(ui, &api, &started, Patience::default()).await?;
     if !args.detach {
-        crate::deploy_report::mirrors::wait(ui, &api, &deployment.spec, &deploy).await?;
+        crate::deploy::report::mirrors::wait(ui, &api, &deployment.spec, &deploy).await?;
     }
     addresses::recorded_preview(&api, &deployment).await?;
-    crate::deploy_report::maintenance::remind(ui, &api, &deployment.spec.name).await?;
+    crate::deploy::report::maintenance::remind(ui, &api, &deployment.spec.name).await?;
     dns_records::check(ui, &api, invocation, &deployment).await
 }
 
@@ -119,7 +118,7 @@ async fn call_off(
             id
         }
         None => {
-            let project = crate::workload::project_of(api, invocation, &args.file.source).await?;
+            let project = crate::source::workload::project_of(api, invocation, &args.file.source).await?;
             ui::target_line::announce(ui, Some(&project.name))?;
             project.deploying.ok_or_else(|| {
                 CliError::new(Exit::Refused, format!("no deploy of {} is in progress", project.name))

@@ -7,8 +7,8 @@ use mill_api::dns::{DnsAnswer, DnsQuery, DnsSource};
 use mill_model::ProjectName;
 
 use crate::connection::ConnectionArgs;
+use crate::connection::invocation::Invocation;
 use crate::error::CliError;
-use crate::invocation::Invocation;
 use crate::ui::{Colour, Terminal, Ui};
 
 /// Explain how a DNS name resolves inside a container
@@ -56,7 +56,7 @@ fn render(answer: &DnsAnswer, terminal: &Terminal) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{fixtures, golden};
+    use crate::tests::{fixtures, golden};
 
     #[test]
     fn answer_comes_with_its_reasons() {

@@ -4,11 +4,11 @@ use clap::Args;
 use mill_api::Api;
 use mill_api::doctor::{Level, Report};
 
+use crate::connection::invocation::Invocation;
+use crate::connection::shell::Shell;
 use crate::connection::{Connection, ConnectionArgs};
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::invocation::Invocation;
-use crate::shell::Shell;
 use crate::ui::{Colour, Terminal, Ui, count, printable};
 
 /// Check this machine and its daemon for problems

@@ -6,16 +6,16 @@ use mill_api::names::in_mill;
 use mill_api::projects::PURGE;
 use mill_model::VolumeId;
 
-use crate::config_file::SourceArgs;
 use crate::connection::ConnectionArgs;
+use crate::connection::invocation::Invocation;
+use crate::deploy;
+use crate::deploy::down::{Down, volumes_of};
+use crate::deploy::grace::GraceOption;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::grace::GraceOption;
-use crate::invocation::Invocation;
-use crate::project;
-use crate::project::down::{Down, volumes_of};
+use crate::source::SourceArgs;
+use crate::storage::volumes::recovery::explain_recovery;
 use crate::ui::{Ui, count};
-use crate::volumes::recovery::explain_recovery;
 
 /// Stop and remove the current directory's project
 ///
@@ -69,7 +69,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &DownArg
     let project = files.name;
     crate::ui::target_line::announce(ui, Some(&project))?;
     if let Some(model) = &files.compose {
-        project::identity::confirm(ui, &project, model, args.yes)?;
+        deploy::identity::confirm(ui, &project, model, args.yes)?;
     }
     let mut down = Down::whole(&project, args.grace.get());
     if args.purge {

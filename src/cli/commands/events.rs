@@ -9,9 +9,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::connection::ConnectionArgs;
+use crate::deploy::follow::interrupted;
 use crate::error::CliError;
-use crate::follow::interrupted;
-use crate::render::events::render;
+use crate::ui::render::events::render;
 use crate::ui::{Colour, Terminal, Ui, printable, reader_gone};
 
 /// Show cluster events
@@ -131,7 +131,7 @@ fn render_audit(record: &AuditRecord, terminal: &Terminal) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{fixtures, golden};
+    use crate::tests::{fixtures, golden};
 
     #[test]
     fn the_last_lines_begin_after_the_event_before_them() {

@@ -6,12 +6,12 @@ use clap::Args;
 use mill_api::exec::ExecAsk;
 
 use crate::connection::ConnectionArgs;
+use crate::connection::invocation::Invocation;
 use crate::error::CliError;
-use crate::exec::{ExecOptions, Following, Signals, began, follow, run_in, terminal};
-use crate::invocation::Invocation;
-use crate::name_args::ProjectOption;
+use crate::interactive::exec::{ExecOptions, Following, Signals, began, follow, run_in, terminal};
+use crate::source::name_args::ProjectOption;
+use crate::source::workload;
 use crate::ui::Ui;
-use crate::workload;
 
 /// Run a command in a running container
 ///

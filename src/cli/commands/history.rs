@@ -5,11 +5,11 @@ use mill_api::deploys::DIFF;
 use mill_model::DeployId;
 
 use crate::connection::ConnectionArgs;
+use crate::connection::invocation::Invocation;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::invocation::Invocation;
-use crate::render::history::{render, render_diff};
 use crate::ui::Ui;
+use crate::ui::render::history::{render, render_diff};
 
 /// List a project's deploys, newest first
 ///
@@ -24,7 +24,7 @@ pub(crate) struct HistoryArgs {
     project_option: Option<String>,
 
     /// Show the changes that deploy N made to the config (default: the newest deploy)
-    #[arg(long, value_name = "N", num_args = 0..=1, value_parser = crate::names::parse_deploy)]
+    #[arg(long, value_name = "N", num_args = 0..=1, value_parser = crate::source::names::parse_deploy)]
     diff: Option<Option<DeployId>>,
 
     #[command(flatten)]
@@ -40,9 +40,12 @@ pub(crate) async fn run(
     if let Some(Some(id)) = args.diff {
         return ui.answer(&api.call(DIFF, &id, &()).await?, render_diff);
     }
-    let project =
-        crate::workload::project(api, invocation, args.project.as_deref().or(args.project_option.as_deref()))
-            .await?;
+    let project = crate::source::workload::project(
+        api,
+        invocation,
+        args.project.as_deref().or(args.project_option.as_deref()),
+    )
+    .await?;
     let history = api.history(&project.name).await?;
     if args.diff.is_none() {
         return ui.answer(&history, |history, terminal| render(history, terminal));

@@ -8,16 +8,16 @@ use mill_local::image::LocalImage;
 use mill_model::pushed_image::CLUSTER_REGISTRY;
 use mill_model::{ImageRef, Workload};
 
-use crate::config_file::ProjectHere;
 use crate::connection::ConnectionArgs;
+use crate::connection::invocation::Invocation;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::image::copies::await_copies;
-use crate::image::destination::Destination;
-use crate::image::push::Upload;
-use crate::image::steps::Steps;
-use crate::image::{in_builder, open};
-use crate::invocation::Invocation;
+use crate::source::ProjectHere;
+use crate::storage::image::copies::await_copies;
+use crate::storage::image::destination::Destination;
+use crate::storage::image::push::Upload;
+use crate::storage::image::steps::Steps;
+use crate::storage::image::{in_builder, open};
 use crate::ui::{Align, Colour, Table, Terminal, Ui, age, transfer};
 
 /// Digits of a digest that are shown.

@@ -12,14 +12,13 @@ use mill_local::ssh::Destination;
 use mill_model::cloud::ProviderName;
 use mill_model::{Ipv4Net, NodeName, ShareScheme};
 
-use crate::cloud_provider;
 use crate::connection::ConnectionArgs;
+use crate::connection::invocation::Invocation;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::invocation::Invocation;
 use crate::machines::init::NewCluster;
-use crate::machines::{self, SetupArgs};
-use crate::membership::{self, create, keep_token, no_daemon, warn_of, warn_of_shares};
+use crate::machines::membership::{self, create, keep_token, no_daemon, warn_of, warn_of_shares};
+use crate::machines::{self, SetupArgs, cloud_provider};
 use crate::ui::{Terminal, Ui};
 
 const SET_UP_MACHINES: &str = "name machines to set up over SSH, as in `mill init root@203.0.113.1`, or start a daemon here: `systemctl start mill`, or `mill daemon &`";
@@ -159,7 +158,7 @@ fn render(answer: &Initialized, _: &Terminal) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{fixtures, golden};
+    use crate::tests::{fixtures, golden};
 
     #[test]
     fn a_new_cluster_shows_its_token() {

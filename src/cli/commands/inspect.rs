@@ -3,11 +3,11 @@
 use clap::Args;
 
 use crate::connection::ConnectionArgs;
+use crate::connection::invocation::Invocation;
 use crate::error::CliError;
-use crate::invocation::Invocation;
-use crate::name_args::ProjectOption;
-use crate::render::inspect::render;
+use crate::source::name_args::ProjectOption;
 use crate::ui::Ui;
+use crate::ui::render::inspect::render;
 
 /// Show detailed information about an object
 ///

@@ -12,11 +12,11 @@ use mill_api::token::TokenError;
 use mill_model::NodeName;
 
 use crate::connection::ConnectionArgs;
+use crate::connection::invocation::Invocation;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::invocation::Invocation;
-use crate::membership::{MemberArgs, no_daemon, unanswered, warn_of};
-use crate::secret_input::SecretSource;
+use crate::machines::membership::{MemberArgs, no_daemon, unanswered, warn_of};
+use crate::ui::secret_input::SecretSource;
 use crate::ui::{Terminal, Ui};
 
 /// Join this machine to a cluster
@@ -106,7 +106,7 @@ mod tests {
     use mill_model::NodeId;
 
     use super::*;
-    use crate::golden;
+    use crate::tests::golden;
 
     #[test]
     fn a_node_that_has_joined_says_where_it_is() {

@@ -7,12 +7,12 @@ use mill_api::tasks::{SignalRequest, Task, TaskState};
 use mill_api::{Api, ClientError};
 
 use crate::connection::ConnectionArgs;
+use crate::connection::invocation::Invocation;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::invocation::Invocation;
-use crate::name_args::ProjectOption;
+use crate::source::name_args::ProjectOption;
+use crate::source::workload;
 use crate::ui::Ui;
-use crate::workload;
 
 /// Stop tasks or send them a signal
 ///

@@ -11,8 +11,8 @@ use mill_model::{LabelName, LabelValue, Labels, NodeName};
 
 use crate::connection::ConnectionArgs;
 use crate::error::CliError;
-use crate::render::nodes::labels;
 use crate::ui::Ui;
+use crate::ui::render::nodes::labels;
 
 /// Add, change or remove node labels
 ///

@@ -10,12 +10,12 @@ use mill_api::{ClientError, Token};
 use serde::Serialize;
 
 use crate::connection;
-use crate::contexts::{self, Context, Contexts};
+use crate::connection::contexts::{self, Context, Contexts};
+use crate::connection::logins::{self, forget};
+use crate::connection::shell::Shell;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::logins::{self, forget};
-use crate::secret_input::SecretSource;
-use crate::shell::Shell;
+use crate::ui::secret_input::SecretSource;
 use crate::ui::{Terminal, Ui};
 
 /// Log in to a cluster and make it the current context
@@ -80,7 +80,7 @@ pub(crate) async fn login(ui: &mut Ui<'_>, args: &LoginArgs) -> Result<(), CliEr
     let (option, variable) = ("--token-file", "MILL_TOKEN");
     let wanted = SecretSource { what: "token", file: args.token_file.as_deref(), option, variable };
     let mut token = token(&wanted.get(ui)?)?;
-    let api = crate::remote::connect(address, &token, &Shell::of_process())?;
+    let api = connection::remote::connect(address, &token, &Shell::of_process())?;
     let who = api.whoami().await.map_err(|error| not_let_in(error, &url))?;
     let name = args.name.clone().unwrap_or_else(|| who.node.clone());
     // The cluster's CA may be another by now, and the one that the token carries trusted for a while only.
@@ -137,7 +137,7 @@ mod tests {
     use mill_api::trust::Fingerprint;
 
     use super::*;
-    use crate::fixtures::Screen;
+    use crate::tests::fixtures::Screen;
 
     fn context(url: &str) -> Context {
         Context::new(url.into(), Token::new(TokenKind::Api, [7; 20], Fingerprint::of(b"ca")))

@@ -6,12 +6,12 @@ use mill_api::logs::{LogQuery, LogStream};
 use mill_model::Workload;
 
 use crate::connection::ConnectionArgs;
+use crate::connection::invocation::Invocation;
 use crate::error::CliError;
-use crate::invocation::Invocation;
-use crate::logs::{End, LogOptions, Moment, Selection, show};
-use crate::name_args::ProjectOption;
+use crate::interactive::logs::{End, LogOptions, Moment, Selection, show};
+use crate::source::name_args::ProjectOption;
+use crate::source::workload;
 use crate::ui::Ui;
-use crate::workload;
 
 /// Show container logs
 ///

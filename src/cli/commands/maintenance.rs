@@ -11,12 +11,12 @@ use mill_model::{IpNet, ProjectName};
 use serde_json::json;
 
 use crate::connection::ConnectionArgs;
+use crate::connection::invocation::Invocation;
+use crate::connection::text_file::read_text;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::invocation::Invocation;
-use crate::text_file::read_text;
+use crate::source::workload;
 use crate::ui::{self, Ui};
-use crate::workload;
 
 /// Serve a maintenance page in place of a project
 ///

@@ -106,7 +106,7 @@ fn agreed(link: &MeshLink, now: Timestamp) -> (Colour, String) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{fixtures, golden};
+    use crate::tests::{fixtures, golden};
 
     #[test]
     fn it_shows_who_is_heard_and_who_is_not() {

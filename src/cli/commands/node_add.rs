@@ -10,13 +10,12 @@ use mill_local::ssh::Destination;
 use mill_model::{NodeName, RoleName};
 
 use crate::connection::ConnectionArgs;
+use crate::connection::invocation::Invocation;
 use crate::error::CliError;
-use crate::invocation::Invocation;
+use crate::machines::membership::MemberArgs;
 use crate::machines::setup::{self, Candidate, Identity, Invitation, JOIN_TOKEN_LIFE, SetupArgs};
 use crate::machines::{interruptible, login};
-use crate::membership::MemberArgs;
-use crate::render;
-use crate::ui::Ui;
+use crate::ui::{Ui, render};
 
 /// Install Mill on machines over SSH, and add them to the cluster
 ///

@@ -3,10 +3,10 @@
 use clap::Args;
 
 use crate::connection::ConnectionArgs;
+use crate::connection::invocation::Invocation;
 use crate::error::CliError;
-use crate::invocation::Invocation;
-use crate::render::nodes::render;
 use crate::ui::Ui;
+use crate::ui::render::nodes::render;
 
 /// List nodes with their capacity, reservations and usage
 #[derive(Debug, Args)]

@@ -12,7 +12,7 @@ use mill_model::names::ReceiverName;
 use crate::connection::ConnectionArgs;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::secret_input::SecretSource;
+use crate::ui::secret_input::SecretSource;
 use crate::ui::{Align, Colour, Table, Terminal, Ui};
 
 const NONE: &str = "no receivers; `mill notify add https://…` adds one";

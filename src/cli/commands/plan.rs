@@ -2,14 +2,14 @@
 
 use clap::Args;
 
-use crate::config_file::FileArgs;
 use crate::connection::ConnectionArgs;
+use crate::connection::invocation::Invocation;
+use crate::deploy::UpOptions;
+use crate::deploy::intent::{Goal, Intent};
+use crate::deploy::planner::Planner;
+use crate::deploy::policy::Audience;
 use crate::error::CliError;
-use crate::invocation::Invocation;
-use crate::project::UpOptions;
-use crate::project::intent::{Goal, Intent};
-use crate::project::planner::Planner;
-use crate::project::policy::Audience;
+use crate::source::FileArgs;
 use crate::ui::Ui;
 
 /// Preview a deploy without changing anything

@@ -9,13 +9,13 @@ use serde::Serialize;
 use tokio::net::TcpListener;
 
 use crate::connection::ConnectionArgs;
+use crate::connection::invocation::Invocation;
+use crate::deploy::follow::interrupted;
 use crate::error::CliError;
-use crate::exec::began;
 use crate::exit::Exit;
-use crate::follow::interrupted;
-use crate::forwarding::serve;
-use crate::invocation::Invocation;
-use crate::name_args::ProjectOption;
+use crate::interactive::exec::began;
+use crate::interactive::forwarding::serve;
+use crate::source::name_args::ProjectOption;
 use crate::ui::Ui;
 
 /// Forward local ports to a service

@@ -4,12 +4,13 @@ use clap::Args;
 use mill_api::deploys::{PROMOTE, PromoteRequest};
 
 use crate::connection::ConnectionArgs;
+use crate::connection::invocation::Invocation;
+use crate::deploy::follow;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::invocation::Invocation;
-use crate::name_args::ProjectOption;
+use crate::source::name_args::ProjectOption;
+use crate::source::workload;
 use crate::ui::Ui;
-use crate::{follow, workload};
 
 /// Promote the canaries and finish the rollout
 ///

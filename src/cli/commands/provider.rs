@@ -7,9 +7,9 @@ use mill_api::Api;
 use mill_api::provider::{GET, REMOVE, SET};
 use mill_model::cloud::ProviderName;
 
-use crate::cloud_provider::{render, request, token};
 use crate::connection::ConnectionArgs;
 use crate::error::CliError;
+use crate::machines::cloud_provider::{render, request, token};
 use crate::ui::Ui;
 
 /// Manage the cloud provider for volumes with `cloud=#true`

@@ -8,11 +8,11 @@ use mill_api::tasks::{Task, TaskQuery, TaskState};
 use mill_model::ProjectName;
 
 use crate::connection::ConnectionArgs;
+use crate::connection::invocation::Invocation;
 use crate::error::CliError;
-use crate::invocation::Invocation;
-use crate::ui::{Align, Colour, Table, Terminal, Ui, age};
-use crate::workload::ContainerQuery;
-use crate::{render, workload};
+use crate::source::workload;
+use crate::source::workload::ContainerQuery;
+use crate::ui::{Align, Colour, Table, Terminal, Ui, age, render};
 
 /// Number of ended tasks that are shown unless all are requested. It covers those that a user is likely to look for.
 const ENDED_SHOWN: usize = 20;
@@ -39,7 +39,7 @@ pub(crate) struct PsArgs {
     format: Option<String>,
 
     /// Filter by project
-    #[arg(short, long, value_name = "PROJECT", value_parser = crate::names::parse_project)]
+    #[arg(short, long, value_name = "PROJECT", value_parser = crate::source::names::parse_project)]
     project: Option<ProjectName>,
 
     /// Show all finished tasks instead of the last 20, or also stopped containers
@@ -197,7 +197,7 @@ fn state(task: &Task) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{fixtures, golden};
+    use crate::tests::{fixtures, golden};
 
     #[test]
     fn tasks_show_how_they_are_and_how_they_ended() {

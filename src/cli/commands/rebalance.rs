@@ -8,9 +8,9 @@ use mill_api::rebalance::{Rebalance, RebalanceState, ReplicaMove};
 use tokio::time::{Instant, sleep};
 
 use crate::connection::ConnectionArgs;
+use crate::deploy::follow::interrupted;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::follow::interrupted;
 use crate::ui::{Align, Table, Terminal, Ui};
 
 /// Interval for asking how far it is. A small container moves within a fifth of a second.
@@ -124,7 +124,7 @@ fn list(moves: &[ReplicaMove], terminal: &Terminal) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{fixtures, golden};
+    use crate::tests::{fixtures, golden};
 
     #[test]
     fn moves_are_listed_with_both_nodes() {

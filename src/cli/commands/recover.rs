@@ -6,10 +6,10 @@ use clap::Args;
 use mill_api::recovery::{Quorum, Recovery, StateConflict};
 
 use crate::connection::ConnectionArgs;
+use crate::connection::invocation::Invocation;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::invocation::Invocation;
-use crate::membership::{no_daemon, unanswered};
+use crate::machines::membership::{no_daemon, unanswered};
 use crate::ui::{Terminal, Ui};
 
 /// Recover from a permanent loss of quorum
@@ -96,7 +96,7 @@ fn render(recovered: &Recovery, _: &Terminal) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixtures;
+    use crate::tests::fixtures;
 
     #[test]
     fn what_is_lost_and_at_risk_is_said_before_the_question() {

@@ -7,11 +7,11 @@ use mill_api::Api;
 use mill_api::registries::{RegistryInfo, SetRegistry};
 use mill_model::RegistryHost;
 
+use crate::app::node_args::CONFIG_FILE;
 use crate::connection::ConnectionArgs;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::node_args::CONFIG_FILE;
-use crate::secret_input::SecretSource;
+use crate::ui::secret_input::SecretSource;
 use crate::ui::{Align, Table, Terminal, Ui, age, ahead};
 
 /// Manage credentials for image registries
@@ -156,7 +156,7 @@ fn list(all: &[RegistryInfo], terminal: &Terminal) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{fixtures, golden};
+    use crate::tests::{fixtures, golden};
 
     #[test]
     fn registries_are_listed_without_passwords() {

@@ -2,12 +2,12 @@
 
 use clap::Args;
 
-use crate::config_file::SourceArgs;
 use crate::connection::ConnectionArgs;
+use crate::connection::invocation::Invocation;
+use crate::deploy::run_state::{self, RunOptions};
 use crate::error::CliError;
-use crate::invocation::Invocation;
-use crate::name_args::ProjectOption;
-use crate::project::run_state::{self, RunOptions};
+use crate::source::SourceArgs;
+use crate::source::name_args::ProjectOption;
 use crate::ui::Ui;
 
 /// Restart services, one replica of each at a time

@@ -8,12 +8,11 @@ use mill_model::names::NameError;
 use mill_model::{DeployId, WorkloadName};
 
 use crate::connection::ConnectionArgs;
+use crate::connection::invocation::Invocation;
+use crate::deploy::readiness::{self, Patience};
+use crate::deploy::{follow, rollback};
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::follow;
-use crate::invocation::Invocation;
-use crate::project::rollback;
-use crate::readiness::{self, Patience};
 use crate::ui::Ui;
 
 /// Roll back a project to an earlier deploy
@@ -30,7 +29,7 @@ pub(crate) struct RollbackArgs {
     project_option: Option<String>,
 
     /// Deploy number from `mill history` (default: the last successful deploy before the current one)
-    #[arg(long, value_name = "N", value_parser = crate::names::parse_deploy)]
+    #[arg(long, value_name = "N", value_parser = crate::source::names::parse_deploy)]
     to: Option<DeployId>,
 
     /// Roll back only this service. Can be repeated
@@ -60,7 +59,7 @@ pub(crate) async fn run(
 ) -> Result<(), CliError> {
     let api = &invocation.api()?;
     let project =
-        crate::workload::project(api, invocation, args.project.as_deref().or(args.project_option.as_deref()))
+        crate::source::workload::project(api, invocation, args.project.as_deref().or(args.project_option.as_deref()))
             .await
             .map_err(|error| match error.exit {
                 Exit::Refused if args.project.is_some() => {

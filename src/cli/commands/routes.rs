@@ -5,8 +5,8 @@ use mill_api::Api;
 
 use crate::connection::ConnectionArgs;
 use crate::error::CliError;
-use crate::render::routes::{list, list_ports, or_none};
 use crate::ui::Ui;
+use crate::ui::render::routes::{list, list_ports, or_none};
 
 /// List ingress routes and published ports
 ///

@@ -9,13 +9,13 @@ use mill_api::tasks::SpawnRequest;
 use mill_model::image::ImageError;
 use mill_model::{ImageRef, ProjectName, WorkloadName};
 
-use crate::attach;
 use crate::connection::ConnectionArgs;
+use crate::connection::invocation::Invocation;
 use crate::error::CliError;
-use crate::exec::task_input::InputMode;
-use crate::invocation::Invocation;
-use crate::run_target::{self, LocalProject};
-use crate::tasks::{ChangeArgs, announce, begin, spawned};
+use crate::interactive::attach;
+use crate::interactive::exec::task_input::InputMode;
+use crate::interactive::tasks::{ChangeArgs, announce, begin, spawned};
+use crate::source::run_target::{self, LocalProject};
 use crate::ui::Ui;
 
 /// Run a one-off task in a new container
@@ -55,7 +55,7 @@ pub(crate) struct RunArgs {
 
     /// Project to run the task in. The task uses this project's secrets, and you need permission to deploy the project
     /// [default: default]
-    #[arg(short, long, value_name = "PROJECT", value_parser = crate::names::parse_project)]
+    #[arg(short, long, value_name = "PROJECT", value_parser = crate::source::names::parse_project)]
     project: Option<ProjectName>,
 
     /// Task name (default: the image's name)

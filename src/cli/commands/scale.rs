@@ -4,10 +4,10 @@ use clap::Args;
 use mill_model::limits::REPLICAS_MAX;
 
 use crate::connection::ConnectionArgs;
+use crate::connection::invocation::Invocation;
+use crate::deploy::follow;
 use crate::error::CliError;
-use crate::follow;
-use crate::invocation::Invocation;
-use crate::name_args::ProjectOption;
+use crate::source::name_args::ProjectOption;
 use crate::ui::Ui;
 
 /// Set the number of replicas of a service
@@ -60,7 +60,8 @@ impl ScaleArgs {
 pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &ScaleArgs) -> Result<(), CliError> {
     let api = &invocation.api()?;
     let (name, replicas) = args.wanted()?;
-    let workload = crate::workload::find(api, invocation, &args.project.prefix(invocation, name)?).await?;
+    let workload =
+        crate::source::workload::find(api, invocation, &args.project.prefix(invocation, name)?).await?;
     crate::ui::target_line::announce(ui, Some(&workload.project))?;
     let deploy = api.scale(&workload, replicas).await?;
     follow::begun(ui, api, &deploy, args.detach).await

@@ -4,16 +4,16 @@ use clap::Args;
 use mill_model::ProjectName;
 
 use crate::connection::ConnectionArgs;
+use crate::connection::invocation::Invocation;
 use crate::error::CliError;
-use crate::invocation::Invocation;
-use crate::render::services::render;
 use crate::ui::Ui;
+use crate::ui::render::services::render;
 
 /// List services and tasks with their replicas and addresses
 #[derive(Debug, Args)]
 pub(crate) struct ServicesArgs {
     /// Filter by project
-    #[arg(short, long, value_name = "PROJECT", value_parser = crate::names::parse_project)]
+    #[arg(short, long, value_name = "PROJECT", value_parser = crate::source::names::parse_project)]
     project: Option<ProjectName>,
 
     #[command(flatten)]

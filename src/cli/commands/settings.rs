@@ -224,7 +224,7 @@ fn table(settings: &ClusterSettings, terminal: &Terminal) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixtures;
+    use crate::tests::fixtures;
 
     #[test]
     fn settings_are_read_as_they_are_shown() {

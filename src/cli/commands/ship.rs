@@ -10,7 +10,7 @@ use mill_model::SecretBox;
 
 use crate::connection::ConnectionArgs;
 use crate::error::CliError;
-use crate::secret_input::SecretSource;
+use crate::ui::secret_input::SecretSource;
 use crate::ui::{Align, Colour, Table, Terminal, Ui};
 
 /// Ship logs and traces to a collector over OTLP or syslog

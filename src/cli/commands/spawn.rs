@@ -7,13 +7,13 @@ use mill_api::names::NameIndex;
 use mill_api::tasks::SpawnRequest;
 use mill_model::{ImageRef, Workload};
 
-use crate::attach;
 use crate::connection::ConnectionArgs;
+use crate::connection::invocation::Invocation;
 use crate::error::CliError;
-use crate::exec::task_input::InputMode;
-use crate::invocation::Invocation;
-use crate::name_args::ProjectOption;
-use crate::tasks::{ChangeArgs, announce, begin, spawned};
+use crate::interactive::attach;
+use crate::interactive::exec::task_input::InputMode;
+use crate::interactive::tasks::{ChangeArgs, announce, begin, spawned};
+use crate::source::name_args::ProjectOption;
 use crate::ui::Ui;
 
 /// Run a task defined in a deployed project

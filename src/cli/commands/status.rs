@@ -8,9 +8,9 @@ use mill_api::services::ServiceState;
 use mill_api::status::Status;
 
 use crate::connection::ConnectionArgs;
+use crate::connection::invocation::Invocation;
 use crate::error::CliError;
-use crate::invocation::Invocation;
-use crate::render::{self, availability};
+use crate::ui::render::{self, availability};
 use crate::ui::{Colour, Terminal, Ui, age, count, printable};
 
 const SMALL_TERMINAL_ROWS: usize = 24;
@@ -115,7 +115,7 @@ mod tests {
     use mill_api::services::Service;
 
     use super::*;
-    use crate::{fixtures, golden};
+    use crate::tests::{fixtures, golden};
 
     #[test]
     fn a_page_of_everything() {

@@ -3,14 +3,14 @@
 use clap::Args;
 use mill_model::Workload;
 
-use crate::config_file::spec_here;
 use crate::connection::ConnectionArgs;
+use crate::connection::invocation::Invocation;
+use crate::deploy::grace::GraceOption;
+use crate::deploy::readiness::{self, Patience};
+use crate::deploy::run_state::{self, RunOptions};
 use crate::error::CliError;
-use crate::grace::GraceOption;
-use crate::invocation::Invocation;
-use crate::name_args::ProjectOption;
-use crate::project::run_state::{self, RunOptions};
-use crate::readiness::{self, Patience};
+use crate::source::name_args::ProjectOption;
+use crate::source::spec_here;
 use crate::ui::Ui;
 
 /// Stop services, keeping their config and volumes

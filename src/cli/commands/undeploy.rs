@@ -3,9 +3,9 @@
 use clap::Args;
 
 use crate::connection::ConnectionArgs;
+use crate::connection::invocation::Invocation;
+use crate::deploy::follow;
 use crate::error::CliError;
-use crate::follow;
-use crate::invocation::Invocation;
 use crate::ui::{Ui, count};
 
 /// Stop and remove a project
@@ -38,14 +38,17 @@ pub(crate) async fn run(
     args: &UndeployArgs,
 ) -> Result<(), CliError> {
     let api = &invocation.api()?;
-    let project =
-        crate::workload::project(api, invocation, args.project.as_deref().or(args.project_option.as_deref()))
-            .await?;
+    let project = crate::source::workload::project(
+        api,
+        invocation,
+        args.project.as_deref().or(args.project_option.as_deref()),
+    )
+    .await?;
     crate::ui::target_line::announce(ui, Some(&project.name))?;
     let all = usize::try_from(project.services.saturating_add(project.tasks)).unwrap_or(usize::MAX);
     let what = count(all, "service");
     ui.confirm(&format!("Stop and remove project {} with its {what}?", project.name), args.yes)?;
     let deploy = api.undeploy(&project.name).await?;
     follow::begun(ui, api, &deploy, args.detach).await?;
-    if args.detach { Ok(()) } else { crate::project::twin::release(ui, api, &project.name).await }
+    if args.detach { Ok(()) } else { crate::deploy::twin::release(ui, api, &project.name).await }
 }

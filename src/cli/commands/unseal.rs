@@ -11,8 +11,8 @@ use mill_model::{SecretBox, ShareScheme};
 use crate::connection::ConnectionArgs;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::membership::shares;
-use crate::secret_input::SecretSource;
+use crate::machines::membership::shares;
+use crate::ui::secret_input::SecretSource;
 use crate::ui::{Ui, hidden};
 
 /// Beginning of a share, in either case.

@@ -4,22 +4,21 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 
-use crate::config_file::{Deployment, FileArgs};
 use crate::connection::ConnectionArgs;
-use crate::deploy_report::addresses::Report;
-use crate::deploy_report::{self, addresses, dns_records, ports, reachability};
+use crate::connection::invocation::Invocation;
+use crate::deploy::intent::{Goal, Intent};
+use crate::deploy::known_warnings::KnownWarnings;
+use crate::deploy::planner::{BegunDeploy, Planner};
+use crate::deploy::policy::Audience;
+use crate::deploy::readiness::{self, Patience};
+use crate::deploy::report::addresses::Report;
+use crate::deploy::report::{self, addresses, dns_records, ports, reachability};
+use crate::deploy::{UpOptions, follow, rehearsal};
 use crate::error::CliError;
-use crate::invocation::Invocation;
-use crate::membership::connect;
-use crate::project::UpOptions;
-use crate::project::intent::{Goal, Intent};
-use crate::project::known_warnings::KnownWarnings;
-use crate::project::planner::{BegunDeploy, Planner};
-use crate::project::policy::Audience;
-use crate::project::rehearsal;
-use crate::readiness::{self, Patience};
+use crate::interactive::logs;
+use crate::machines::membership::connect;
+use crate::source::{Deployment, FileArgs};
 use crate::ui::{self, Ui, count};
-use crate::{follow, logs};
 
 /// Lines of each replica that `--attach` begins with: enough for the start of a server.
 const ATTACH_LINES: u64 = 100;
@@ -95,7 +94,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &UpArgs)
     let timeout = args.options.timeout();
     let services = readiness::services_of(&deployment.spec, |_| true);
     readiness::wait(ui, &api, &services, Patience { timeout, ..Patience::default() }).await?;
-    deploy_report::mirrors::wait(ui, &api, &deployment.spec, &deploy).await?;
+    report::mirrors::wait(ui, &api, &deployment.spec, &deploy).await?;
     let closed = ports::check(ui, &api, &deployment.spec).await?;
     known.remember();
     // Without an environment, scripts expect the deploy's outcome as the last line.
@@ -106,7 +105,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &UpArgs)
             reachability::warnings(shown.into_iter()).await.iter().try_for_each(|warning| ui.say(warning))?;
         }
     }
-    deploy_report::maintenance::remind(ui, &api, &deployment.spec.name).await?;
+    report::maintenance::remind(ui, &api, &deployment.spec.name).await?;
     dns_records::check(ui, &api, invocation, &deployment).await?;
     match args.attach {
         true => logs::follow_project(ui, &api, &deployment.spec.name, ATTACH_LINES).await,

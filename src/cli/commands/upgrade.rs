@@ -9,9 +9,9 @@ use mill_model::NodeName;
 use serde::Serialize;
 
 use crate::connection::ConnectionArgs;
+use crate::connection::invocation::Invocation;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::invocation::Invocation;
 use crate::machines::drbd_package::DrbdPackage;
 use crate::machines::facts::Facts;
 use crate::machines::install::{PackageArgs, Packages};

@@ -4,10 +4,10 @@ use clap::Args;
 use mill_model::NodeName;
 use serde::Serialize;
 
+use crate::connection::invocation::Invocation;
 use crate::connection::{Connection, ConnectionArgs, ConnectionTarget};
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::invocation::Invocation;
 use crate::own_version::own;
 use crate::ui::{Terminal, Ui};
 

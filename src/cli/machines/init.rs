@@ -9,12 +9,12 @@ use mill_local::ssh::{Destination, Input};
 use serde::Serialize;
 
 use super::setup::{self, Candidate, Identity, Invitation, JOIN_TOKEN_LIFE, SetupArgs};
-use super::{interruptible, login, public_address};
-use crate::contexts::{self, Contexts};
+use super::{interruptible, login, membership, public_address};
+use crate::connection::contexts::{self, Contexts};
+use crate::connection::{self, logins};
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::ui::Ui;
-use crate::{connection, logins, membership, render};
+use crate::ui::{Ui, render};
 
 /// A cluster to form.
 pub(crate) struct NewCluster<'a> {

@@ -12,10 +12,10 @@ use mill_model::{NodeName, RoleName};
 
 use super::machine::{Machine, is_same_cluster};
 use super::setup::Candidate;
-use crate::contexts::{self, Context, Contexts, SshLogin};
+use crate::connection::contexts::{self, Context, Contexts, SshLogin};
+use crate::connection::shell::Shell;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::shell::Shell;
 
 pub(super) struct Login {
     pub(super) context: String,
@@ -128,7 +128,7 @@ async fn connect(addresses: &[Address], token: &Token, nodes: &[Node]) -> Result
             ),
         );
     for address in addresses {
-        let api = crate::remote::connect(address.clone(), token, &Shell::of_process())?;
+        let api = crate::connection::remote::connect(address.clone(), token, &Shell::of_process())?;
         let attempt = async {
             let is_admin = api.whoami().await?.role == RoleName::Admin;
             Ok::<_, CliError>(is_admin && is_same_cluster(&api.nodes().await?, nodes))

@@ -10,10 +10,10 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use super::facts::{self, Facts};
-use crate::contexts::SshLogin;
+use crate::app::node_args::SOCKET;
+use crate::connection::contexts::SshLogin;
 use crate::error::{Because, CliError};
 use crate::exit::Exit;
-use crate::node_args::SOCKET;
 use crate::ui::{Ui, hidden};
 
 /// Enough for the end of a package manager's output, where it names the cause.
@@ -237,7 +237,7 @@ fn remote_error(name: &Destination, stdout: &str) -> Option<CliError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixtures;
+    use crate::tests::fixtures;
     use crate::ui::Terminal;
 
     #[test]

@@ -5,6 +5,7 @@
 //! - **They keep no record of their progress.** Each step first looks at the machine or the cluster, so a command can be
 //!   repeated after any interruption.
 
+pub(crate) mod cloud_provider;
 pub(crate) mod drbd_package;
 pub(crate) mod facts;
 mod firewall;
@@ -12,6 +13,7 @@ pub(crate) mod init;
 pub(crate) mod install;
 pub(crate) mod login;
 pub(crate) mod machine;
+pub(crate) mod membership;
 pub(crate) mod public_address;
 mod remote_mill;
 pub(crate) mod selection;
@@ -22,9 +24,9 @@ pub use self::install::set_release_url;
 pub(crate) use self::remote_mill::RemoteMill;
 pub(crate) use self::selection::SshArgs;
 pub(crate) use self::setup::SetupArgs;
+use crate::deploy::follow::{interrupted, terminated};
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::follow::{interrupted, terminated};
 
 /// Runs work until Ctrl-C or SIGTERM. From here on Ctrl-C no longer ends a prompt, so all questions come before.
 pub(crate) async fn interruptible<T>(work: impl Future<Output = Result<T, CliError>>) -> Result<T, CliError> {

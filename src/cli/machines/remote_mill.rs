@@ -4,10 +4,10 @@ use mill_local::ssh::Input;
 use mill_model::NodeName;
 
 use super::selection::{SshArgs, Target, connect_to_cluster, log_in, select};
+use crate::app::node_args::SOCKET;
+use crate::connection::invocation::Invocation;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::invocation::Invocation;
-use crate::node_args::SOCKET;
 use crate::ui::{Ui, printable};
 
 pub(crate) struct RemoteMill(Target);

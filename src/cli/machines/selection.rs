@@ -9,9 +9,9 @@ use mill_model::NodeName;
 
 use super::join_names;
 use super::machine::{Machine, is_same_cluster};
+use crate::connection::invocation::Invocation;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::invocation::Invocation;
 use crate::ui::Ui;
 
 #[derive(Debug, Args)]
@@ -105,7 +105,7 @@ pub(crate) fn put_leader_last(pending: &mut [Target], status: &Status) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixtures;
+    use crate::tests::fixtures;
 
     #[test]
     fn saved_login_wins_over_the_address_and_the_flag_over_its_user() {

@@ -114,7 +114,7 @@ mod tests {
     use mill_api::nodes::NodeState;
 
     use super::*;
-    use crate::fixtures::{self, Screen};
+    use crate::tests::fixtures::{self, Screen};
 
     #[test]
     fn only_new_problems_are_regressions() {

@@ -1,7 +1,13 @@
 //! Writes the output of a command: data to one stream, messages to the other. Each may be a terminal.
 
+pub mod escape;
 pub(crate) mod hidden;
+pub(crate) mod hints;
+pub(crate) mod render;
+pub(crate) mod screen;
+pub(crate) mod secret_input;
 pub(crate) mod stderr;
+pub(crate) mod style;
 mod table;
 pub(crate) mod target_line;
 mod units;
@@ -13,14 +19,14 @@ use mill_local::terminal::{self, Stream};
 use mill_model::Timestamp;
 use serde::Serialize;
 
+pub use self::hints::Scope;
+pub(crate) use self::style::printable;
+pub use self::style::{Colour, Terminal};
 pub use self::table::{Align, Table};
 pub use self::target_line::TargetLine;
 pub(crate) use self::units::{age, ahead, cores, duration, image, micros, percent_of, transfer};
 pub use self::units::{count, memory};
 use crate::error::CliError;
-pub use crate::hints::Scope;
-pub(crate) use crate::style::printable;
-pub use crate::style::{Colour, Terminal};
 
 /// Returns true if the environment allows colours: <https://no-color.org>, and terminals that can't show them.
 fn wants_colour(is_terminal: bool, env: &dyn Fn(&str) -> Option<String>) -> bool {

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use mill_cli::escape::line;
+use mill_cli::ui::escape::line;
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 

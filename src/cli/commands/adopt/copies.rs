@@ -9,7 +9,7 @@ use mill_model::{NodeName, VolumeId};
 use super::plan::AdoptionPlan;
 use super::storage::VolumeCopy;
 use crate::error::CliError;
-use crate::volumes::directory_import::{DirectoryCopy, DirectoryImport};
+use crate::storage::volumes::directory_import::{DirectoryCopy, DirectoryImport};
 
 /// Volumes that are copied while Docker runs. The cluster's other transfer slots stay free for drains and restores.
 const LIVE_COPIES_MAX: usize = TRANSFERS_MAX * 3 / 4;

@@ -1,8 +1,7 @@
 //! Copies and replaces the directories of Docker's volumes on this node.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use bytes::Bytes;
 use mill_api::Api;

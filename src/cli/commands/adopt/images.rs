@@ -14,9 +14,9 @@ use mill_model::image::DEFAULT_TAG;
 use mill_model::{ImageRef, NodeName, Workload};
 
 use super::docker_project::RunningProject;
-use crate::config_file::{Deployment, adopted_tag};
 use crate::error::CliError;
-use crate::image::{PendingFiles, push_as};
+use crate::source::{Deployment, adopted_tag};
+use crate::storage::image::{PendingFiles, push_as};
 use crate::ui::Ui;
 
 /// Puts the images into a project's request.

@@ -10,12 +10,11 @@ use mill_model::limits::CONFIG_BYTES_MAX;
 use mill_model::{Digest, ProjectName};
 use serde_json::Value;
 
-use crate::config_file::stored_files::{ServerFiles, text_digest};
-use crate::config_file::{ComposeFiles, ComposeProject, Deployment, FileArgs};
+use crate::connection::invocation::Invocation;
+use crate::deploy::server_files;
 use crate::error::CliError;
-use crate::invocation::Invocation;
-use crate::project::server_files;
-use crate::variables;
+use crate::source::stored_files::{ServerFiles, text_digest};
+use crate::source::{ComposeFiles, ComposeProject, Deployment, FileArgs, variables};
 
 /// Variables that describe the shell itself. Every checkout has its own.
 const SHELL_VARIABLES: [&str; 9] =

@@ -10,8 +10,8 @@ use mill_model::ports::Protocol;
 use tokio::time::sleep;
 
 use super::docker_project::RunningProject;
-use crate::config_file::Deployment;
 use crate::error::CliError;
+use crate::source::Deployment;
 
 /// Each attempt adds a record to the audit log.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);

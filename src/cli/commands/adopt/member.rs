@@ -12,16 +12,16 @@ use super::differences;
 use super::docker_project::RunningProject;
 use super::inputs::{self, Inputs};
 use super::storage::StoragePlan;
-use crate::config_file::Deployment;
+use crate::connection::invocation::Invocation;
+use crate::deploy::UpOptions;
+use crate::deploy::facts::Facts;
+use crate::deploy::finding::{Finding, FindingKind};
+use crate::deploy::intent::{Goal, Intent};
+use crate::deploy::plan::{Plan, Step};
+use crate::deploy::policy::Audience;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::invocation::Invocation;
-use crate::project::UpOptions;
-use crate::project::facts::Facts;
-use crate::project::finding::{Finding, FindingKind};
-use crate::project::intent::{Goal, Intent};
-use crate::project::plan::{Plan, Step};
-use crate::project::policy::Audience;
+use crate::source::Deployment;
 
 /// Directories whose files no program expects to keep, and the program that Docker adds for `init: true`.
 const DISPOSABLE: [&str; 9] = [

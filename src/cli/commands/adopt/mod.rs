@@ -38,16 +38,16 @@ use mill_model::{NodeName, ProjectName};
 use self::plan::AdoptionPlan;
 use self::records::{Records, listed};
 use self::undo::ReturnPlan;
-use crate::config_file::SourceArgs;
 use crate::connection::ConnectionArgs;
+use crate::connection::invocation::Invocation;
+use crate::deploy::policy::Audience;
+use crate::deploy::review::{self, Review};
+use crate::deploy::twin;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::invocation::Invocation;
 use crate::machines::{self, SshArgs};
-use crate::names::parse_project;
-use crate::project::policy::Audience;
-use crate::project::review::{self, Review};
-use crate::project::twin;
+use crate::source::SourceArgs;
+use crate::source::names::parse_project;
 use crate::ui::Ui;
 
 /// The stages at which an attempt is undone.
@@ -146,7 +146,7 @@ async fn on_node(
     let api = if args.dry_run || args.undo {
         invocation.api()?
     } else {
-        crate::membership::connect(ui, invocation, args.yes).await?
+        machines::membership::connect(ui, invocation, args.yes).await?
     };
     let api = &api.consistent();
     let node = api.daemon().await?.node;

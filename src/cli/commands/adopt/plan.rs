@@ -14,13 +14,13 @@ use super::jobs::{self, Job};
 use super::member::Member;
 use super::records::Records;
 use super::{directories, neighbours};
-use crate::config_file::Deployment;
+use crate::connection::invocation::Invocation;
+use crate::deploy::down::volumes_of;
+use crate::deploy::finding::{Finding, FindingKind};
+use crate::deploy::twin;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::invocation::Invocation;
-use crate::project::down::volumes_of;
-use crate::project::finding::{Finding, FindingKind};
-use crate::project::twin;
+use crate::source::Deployment;
 
 /// The distance between the start orders of two projects. No project has a longer chain of dependencies.
 const ORDERS_PER_PROJECT: u32 = 1000;

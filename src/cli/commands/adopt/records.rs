@@ -10,10 +10,10 @@ use mill_model::names::VolumeName;
 use mill_model::{ImageRef, NodeName, ProjectName, WorkloadName};
 use serde::Deserialize;
 
+use crate::deploy::twin::JOURNAL_SECRET;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::project::twin::JOURNAL_SECRET;
-use crate::variables::secret_named;
+use crate::source::variables::secret_named;
 
 #[derive(Debug, Default, Clone)]
 pub(super) struct Records {

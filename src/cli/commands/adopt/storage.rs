@@ -13,7 +13,7 @@ use mill_model::volume::ReplicaPath;
 use mill_model::{Bytes, ContainerSpec, ProjectSpec};
 
 use super::docker_project::RunningProject;
-use crate::config_file::ComposeProject;
+use crate::source::ComposeProject;
 
 #[derive(Debug, Default)]
 pub(super) struct StoragePlan {

@@ -19,19 +19,18 @@ use super::plan::AdoptionPlan;
 use super::records::Records;
 use super::waits::{DAEMON_WAIT, await_success, undeploy, unless_signalled};
 use super::{directories, engine, images, listeners};
-use crate::config_file::Deployment;
-use crate::deploy_report::ports;
+use crate::connection::invocation::Invocation;
+use crate::deploy::down::volumes_of;
+use crate::deploy::readiness::{self, Patience};
+use crate::deploy::report::ports;
+use crate::deploy::{apply, follow, links, twin};
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::follow;
-use crate::image::PendingFiles;
-use crate::invocation::Invocation;
-use crate::project::down::volumes_of;
-use crate::project::{apply, links, twin};
-use crate::readiness::{self, Patience};
+use crate::source::Deployment;
+use crate::source::workload::deployed_spec;
+use crate::storage::image::PendingFiles;
+use crate::storage::volumes::directory_import::POLL_INTERVAL;
 use crate::ui::{Ui, count, duration, transfer};
-use crate::volumes::directory_import::POLL_INTERVAL;
-use crate::workload::deployed_spec;
 
 pub(super) async fn run(
     ui: &mut Ui<'_>,

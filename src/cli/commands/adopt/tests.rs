@@ -5,12 +5,11 @@ use std::collections::BTreeMap;
 use mill_local::docker::{Container, Image, Volume};
 use serde_json::json;
 
-use super::differences;
 use super::docker_project::RunningProject;
-use super::neighbours;
 use super::records::{Journal, Records};
 use super::storage::StoragePlan;
-use crate::invocation::Invocation;
+use super::{differences, neighbours};
+use crate::connection::invocation::Invocation;
 
 const FILE: &str = "name: shop
 services:
@@ -71,9 +70,7 @@ fn compare(file: &str, docker: &RunningProject) -> StoragePlan {
     let directory = tempfile::tempdir().unwrap();
     std::fs::write(directory.path().join("compose.yaml"), file).unwrap();
     let (_, parsed, project) =
-        crate::config_file::ComposeFiles::here(&Invocation::in_directory(directory.path()))
-            .prepare(true)
-            .unwrap();
+        crate::source::ComposeFiles::here(&Invocation::in_directory(directory.path())).prepare(true).unwrap();
     let mut plan = StoragePlan::make(docker, &project, &parsed.spec, &BTreeMap::new());
     plan.obstacles.extend(differences::find(docker, &project.model, &parsed.spec));
     plan

@@ -19,13 +19,13 @@ use super::docker_project::{file_options, is_service_of};
 use super::records::Records;
 use super::waits::{await_success, undeploy, unless_signalled};
 use super::{directories, engine};
+use crate::deploy::down::volumes_of;
+use crate::deploy::finding::{Finding, FindingKind};
+use crate::deploy::twin;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::project::down::volumes_of;
-use crate::project::finding::{Finding, FindingKind};
-use crate::project::twin;
+use crate::source::variables;
 use crate::ui::{Ui, duration};
-use crate::variables;
 
 pub(super) struct ReturnPlan {
     records: Records,

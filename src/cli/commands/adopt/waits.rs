@@ -9,10 +9,10 @@ use mill_local::signal::{SignalKind, signal};
 use tokio::time::sleep;
 
 use super::records::Records;
+use crate::deploy::twin;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::project::twin;
-use crate::volumes::directory_import::POLL_INTERVAL;
+use crate::storage::volumes::directory_import::POLL_INTERVAL;
 
 /// The return to Docker waits this long for a daemon that is restarting, and for a container to end.
 pub(super) const DAEMON_WAIT: Duration = Duration::from_secs(60);

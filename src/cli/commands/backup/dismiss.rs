@@ -5,9 +5,9 @@ use mill_api::Api;
 use mill_api::backups::DISMISS;
 
 use crate::connection::ConnectionArgs;
+use crate::connection::invocation::Invocation;
 use crate::error::CliError;
-use crate::invocation::Invocation;
-use crate::name_args::VolumeArg;
+use crate::source::name_args::VolumeArg;
 use crate::ui::Ui;
 
 /// Accept that a volume's backups have shrunk or stopped

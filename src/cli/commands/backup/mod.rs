@@ -20,13 +20,13 @@ use mill_model::{SecretBox, Timestamp};
 use serde::Serialize;
 
 use crate::connection::ConnectionArgs;
+use crate::connection::invocation::Invocation;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::invocation::Invocation;
-use crate::membership::{no_daemon, unanswered};
-use crate::secret_input::SecretSource;
+use crate::machines::membership::{no_daemon, unanswered};
+use crate::storage::volumes::backups;
 use crate::ui::Ui;
-use crate::volumes::backups;
+use crate::ui::secret_input::SecretSource;
 
 /// Beginning and end of the names that backups in a directory get, with the cluster and the time between them.
 const NAME: (&str, &str) = ("mill-", ".backup");
@@ -233,7 +233,7 @@ fn name_at(cluster: &str, made_at: Timestamp) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixtures;
+    use crate::tests::fixtures;
 
     #[test]
     fn names_of_backups_have_their_cluster_and_sort_by_their_time() {
@@ -246,7 +246,7 @@ mod tests {
     /// The file was written by the first version that makes backups.
     #[test]
     fn first_backups_stay_readable() {
-        let file = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/formats/backup-1.age"));
+        let file = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/formats/backup-1.age"));
         let backup = read(file, &SecretBox::new("golden".to_owned())).unwrap();
         assert_eq!((backup.version, backup.cluster.as_str(), backup.node.as_str()), (1, "c0ffee", "node-1"));
         assert_eq!(backup.state.bytes().expose(), b"\x00\xffstate");

@@ -8,9 +8,9 @@ use mill_model::{ProjectName, Timestamp};
 use crate::connection::ConnectionArgs;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::names::parse_project;
+use crate::source::names::parse_project;
+use crate::storage::volumes::backups::back_up;
 use crate::ui::Ui;
-use crate::volumes::backups::back_up;
 
 /// Back up all volumes and project directories now
 ///

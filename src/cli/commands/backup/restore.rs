@@ -15,7 +15,7 @@ use super::{decode, passphrase, read, recovery, store};
 use crate::connection::ConnectionArgs;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::membership::{unanswered, warn_of};
+use crate::machines::membership::{unanswered, warn_of};
 use crate::ui::{Terminal, Ui};
 
 /// Time that a restored node has to lead its cluster.

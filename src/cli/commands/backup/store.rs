@@ -22,7 +22,7 @@ use super::{BYTES_MAX, passphrase, schedule, unopened};
 use crate::connection::ConnectionArgs;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::secret_input::SecretSource;
+use crate::ui::secret_input::SecretSource;
 use crate::ui::{Terminal, Ui, age};
 
 /// Configure where backups of volumes and cluster state are stored

@@ -16,7 +16,7 @@ use super::stop::stop_named;
 use super::up::FinishedDeploy;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::logs::{Attachment, End, LogOptions};
+use crate::interactive::logs::{Attachment, End, LogOptions};
 use crate::ui::Ui;
 
 #[derive(Debug, Args)]

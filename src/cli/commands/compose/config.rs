@@ -11,10 +11,10 @@ use serde_json::{Serializer, Value, json};
 
 use super::convert::conclude;
 use super::{ComposeArgs, template};
-use crate::config_file::SourceArgs;
+use crate::connection::invocation::Invocation;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::invocation::Invocation;
+use crate::source::SourceArgs;
 use crate::ui::Ui;
 
 /// Print the resolved Compose file

@@ -10,7 +10,7 @@ use mill_model::route::{ANY_HOST, NodePort, PublishedPort};
 use mill_model::{ContainerSpec, DeployId, Phase, ProjectName, ProjectSpec, ServiceSpec, WorkloadName};
 
 use crate::error::CliError;
-use crate::workload::deployed_spec;
+use crate::source::workload::deployed_spec;
 
 /// The port at which a route for any host is served.
 const HTTP_PORT: std::num::NonZeroU16 = std::num::NonZeroU16::new(80).unwrap();

@@ -8,10 +8,10 @@ use clap::Args;
 use mill_compose::{Conversion, Findings, Model, SecretOrigin};
 use mill_local::files::canonicalize;
 
-use crate::config_file::{ComposeFiles, SourceArgs};
+use crate::connection::invocation::Invocation;
 use crate::error::{CliError, draw};
 use crate::exit::Exit;
-use crate::invocation::Invocation;
+use crate::source::{ComposeFiles, SourceArgs};
 use crate::ui::Ui;
 
 /// Convert a Compose file to mill.kdl

@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 use super::containers::{Containers, definition, service_of, state};
 use super::{Target, template};
 use crate::error::CliError;
-use crate::exec::failed;
 use crate::exit::Exit;
+use crate::interactive::exec::failed;
 use crate::ui::{Ui, image, printable};
 
 /// Runs in the container, from the node's BusyBox.

@@ -12,10 +12,10 @@ use mill_model::{VolumeId, WorkloadName};
 
 use super::containers::{Containers, service_of, state};
 use super::{Target, one_offs};
+use crate::deploy::down::{Down, volumes_of};
+use crate::deploy::grace::GraceOption;
+use crate::deploy::stop_hooks::StopHooks;
 use crate::error::CliError;
-use crate::grace::GraceOption;
-use crate::project::down::{Down, volumes_of};
-use crate::project::stop_hooks::StopHooks;
 use crate::ui::Ui;
 use crate::ui::stderr::on_stderr;
 

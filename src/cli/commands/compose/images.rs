@@ -11,12 +11,12 @@ use mill_model::pushed_image::CLUSTER_REGISTRY;
 use serde_json::{Map, json};
 
 use super::Target;
-use crate::config_file::{ComposeChanges, FileArgs, find_service};
 use crate::error::CliError;
-use crate::exec::variables;
 use crate::exit::Exit;
-use crate::image::{self, PendingBuilds};
+use crate::interactive::exec::variables;
 use crate::machines::interruptible;
+use crate::source::{ComposeChanges, FileArgs, find_service};
+use crate::storage::image::{self, PendingBuilds};
 use crate::ui::Ui;
 use crate::ui::stderr::on_stderr;
 

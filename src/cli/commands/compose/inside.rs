@@ -11,12 +11,12 @@ use mill_model::WorkloadName;
 
 use super::Target;
 use super::containers::{Containers, service_of, state};
-use crate::copy::{self, CopyPaths, Replicas};
 use crate::error::CliError;
-use crate::exec::{self, ExecOptions};
-use crate::logs::{self, Attachment, End, LogOptions, Selection};
+use crate::interactive::copy::{self, CopyPaths, Replicas};
+use crate::interactive::exec::{self, ExecOptions};
+use crate::interactive::logs::{self, Attachment, End, LogOptions, Selection};
+use crate::source::workload;
 use crate::ui::Ui;
-use crate::workload;
 
 /// Run a command in a running container
 #[derive(Debug, Args)]

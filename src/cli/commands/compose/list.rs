@@ -11,11 +11,11 @@ use serde_json::{Value, json};
 use super::containers::{Containers, address, published, service_of, state};
 use super::rows::Rows;
 use super::{Target, template};
+use crate::connection::invocation::Invocation;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::invocation::Invocation;
+use crate::source::workload::{ContainerQuery, deployed_spec};
 use crate::ui::Ui;
-use crate::workload::{ContainerQuery, deployed_spec};
 
 const PS_TABLE: &str =
     "{{.Name}}\t{{.Image}}\t{{.Command}}\t{{.Service}}\t{{.RunningFor}}\t{{.Status}}\t{{.Ports}}";

@@ -32,11 +32,11 @@ use clap::{Args, Subcommand};
 
 pub(crate) use self::list::{PsArgs, list_containers};
 use self::target::Target;
-use crate::config_file::{ProjectSpelling, SourceArgs};
 use crate::connection::ConnectionArgs;
+use crate::connection::invocation::Invocation;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::invocation::Invocation;
+use crate::source::{ProjectSpelling, SourceArgs};
 use crate::ui::Ui;
 
 /// The version of Docker Compose whose commands these follow. Scripts check for at least 2.

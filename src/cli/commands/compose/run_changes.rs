@@ -8,9 +8,9 @@ use mill_api::names::in_mill;
 use mill_compose::{Model, ServiceSummary, volume_parts};
 use serde_json::{Map, Value, json};
 
-use crate::config_file::ComposeFiles;
 use crate::error::CliError;
 use crate::exit::Exit;
+use crate::source::ComposeFiles;
 
 /// Options that change the service.
 #[derive(Debug, Args)]

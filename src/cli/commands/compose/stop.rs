@@ -11,15 +11,15 @@ use mill_model::{Workload, WorkloadName};
 
 use super::Target;
 use super::containers::{Containers, definition, state};
+use crate::deploy::containers::runs_again;
+use crate::deploy::grace::GraceOption;
+use crate::deploy::run_state::{self, RunOptions};
+use crate::deploy::stop_hooks::StopHooks;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::grace::GraceOption;
-use crate::project::containers::runs_again;
-use crate::project::run_state::{self, RunOptions};
-use crate::project::stop_hooks::StopHooks;
+use crate::source::workload::deployed_spec;
 use crate::ui::Ui;
 use crate::ui::stderr::on_stderr;
-use crate::workload::deployed_spec;
 
 /// Start stopped and exited containers
 #[derive(Debug, Args)]

@@ -7,12 +7,12 @@ use mill_api::services::Service;
 use mill_compose::{ServiceSummary, Variables, hook_owner};
 use mill_model::{ProjectName, Workload, WorkloadName};
 
-use crate::config_file::compose::find_service;
-use crate::config_file::{ComposeFiles, SourceArgs};
+use crate::connection::invocation::Invocation;
+use crate::deploy;
 use crate::error::CliError;
-use crate::invocation::Invocation;
-use crate::names::parse_long_project;
-use crate::project;
+use crate::source::compose::find_service;
+use crate::source::names::parse_long_project;
+use crate::source::{ComposeFiles, SourceArgs};
 use crate::ui::Ui;
 
 pub(super) struct Target<'a> {
@@ -101,7 +101,7 @@ impl<'a> Target<'a> {
     pub(super) async fn confirm_identity(&self, ui: &mut Ui<'_>, yes: bool) -> Result<(), CliError> {
         let Some(mut files) = self.files.clone().filter(|_| !self.is_whole) else { return Ok(()) };
         files.look_up(self.invocation).await?;
-        project::identity::confirm(ui, &self.project, &files.read()?, yes)
+        deploy::identity::confirm(ui, &self.project, &files.read()?, yes)
     }
 
     /// Returns a service by its name in the file or in Mill.
@@ -190,7 +190,7 @@ impl<'a> Target<'a> {
 
     /// Lists the project's services and tasks in the cluster, without one-off tasks.
     pub(super) async fn all_deployed(&self, api: &Api) -> Result<Vec<Service>, CliError> {
-        let Some(spec) = crate::workload::deployed_spec(api, &self.project).await? else {
+        let Some(spec) = crate::source::workload::deployed_spec(api, &self.project).await? else {
             return Ok(vec![]);
         };
         let mut all = api.services().await?;

@@ -26,8 +26,8 @@ use self::proxy::Proxy;
 use crate::connection::ConnectionArgs;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::screen::told_to_end;
 use crate::ui::Ui;
+use crate::ui::screen::told_to_end;
 
 /// Connections that are served at once. A browser opens six, and more wait in the kernel's queue.
 const CONNECTIONS_MAX: usize = 64;

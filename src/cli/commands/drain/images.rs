@@ -91,7 +91,7 @@ impl ClusterImages {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixtures;
+    use crate::tests::fixtures;
 
     #[test]
     fn drain_waits_a_while_for_the_copy_of_a_registry_image() {

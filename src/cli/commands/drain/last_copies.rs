@@ -28,7 +28,7 @@ mod tests {
     use mill_api::standbys::StandbyStatus;
 
     use super::*;
-    use crate::fixtures;
+    use crate::tests::fixtures;
 
     #[test]
     fn standby_copy_is_the_last_one_while_the_volume_is_out_of_reach() {

@@ -132,7 +132,7 @@ mod tests {
     use mill_model::Bytes;
 
     use super::*;
-    use crate::fixtures::{self, Screen};
+    use crate::tests::fixtures::{self, Screen};
 
     #[test]
     fn removal_names_the_last_backups_and_asks() {

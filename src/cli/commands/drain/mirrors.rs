@@ -7,8 +7,8 @@ use mill_api::volumes::Volume;
 use mill_model::{NodeName, VolumeId};
 
 use crate::error::CliError;
+use crate::storage::volumes::mirrors::{STALLED_AFTER, describe, wait_or_warn};
 use crate::ui::Ui;
-use crate::volumes::mirrors::{STALLED_AFTER, describe, wait_or_warn};
 
 /// Lists the mirrored volumes of some nodes. An error must not prevent the drain.
 pub(super) async fn primaries_on(api: &Api, nodes: &[NodeName]) -> Vec<VolumeId> {

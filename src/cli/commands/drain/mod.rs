@@ -25,10 +25,10 @@ use self::losses::Losses;
 pub(crate) use self::removal::{RemoveArgs, remove};
 use self::removal::{routes_for_reminder, tell_removed};
 use crate::connection::ConnectionArgs;
+use crate::deploy::follow::interrupted;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::follow::interrupted;
-use crate::membership::unanswered;
+use crate::machines::membership::unanswered;
 use crate::ui::Ui;
 
 /// Interval for checking which allocs are left. It is short because a person waits.
@@ -398,7 +398,7 @@ fn list(names: &[String]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixtures;
+    use crate::tests::fixtures;
 
     #[test]
     fn node_that_is_down_keeps_its_volume() {

@@ -14,10 +14,10 @@ use mill_model::route::ANY_HOST;
 use super::losses::Losses;
 use super::{domains, find_all, joined};
 use crate::connection::ConnectionArgs;
+use crate::connection::invocation::Invocation;
+use crate::deploy::follow::interrupted;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::follow::interrupted;
-use crate::invocation::Invocation;
 use crate::ui::Ui;
 
 /// Remove a node from the cluster

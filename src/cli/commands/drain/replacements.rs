@@ -14,9 +14,9 @@ use mill_model::{NodeName, Workload};
 use tokio::time::{sleep, timeout};
 
 use super::LOOK_EVERY;
+use crate::deploy::follow::interrupted;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::follow::interrupted;
 use crate::ui::Ui;
 
 /// Covers an image pull and a database's start. The drain itself has succeeded, so a slower service is only reported.

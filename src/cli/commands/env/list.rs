@@ -5,8 +5,8 @@ use mill_model::{ProjectName, Timestamp};
 use serde::Serialize;
 
 use super::ProjectArgs;
+use crate::connection::invocation::Invocation;
 use crate::error::CliError;
-use crate::invocation::Invocation;
 use crate::ui::{Align, Table, Terminal, Ui, age, ahead};
 
 #[derive(Debug, Serialize)]

@@ -8,13 +8,12 @@ use clap::{Args, Subcommand};
 use mill_compose::{Variables, quote_value};
 use mill_model::ProjectName;
 
-use crate::config_file::SourceArgs;
 use crate::connection::ConnectionArgs;
+use crate::connection::invocation::Invocation;
 use crate::error::{CliError, draw};
 use crate::exit::Exit;
-use crate::invocation::Invocation;
+use crate::source::{SourceArgs, variables};
 use crate::ui::{self, Ui, count};
-use crate::variables;
 
 /// Variables with this prefix select the files and the project, which are needed to find the stored ones.
 const COMPOSE_PREFIX: &str = "COMPOSE_";

@@ -16,14 +16,14 @@ use mill_model::{Failure, NodeName, Phase, Workload};
 use tokio::time::{sleep, timeout};
 
 use crate::connection::ConnectionArgs;
+use crate::connection::invocation::Invocation;
+use crate::deploy::run_state::{self, RunOptions};
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::invocation::Invocation;
 use crate::machines::selection::{self, SshArgs, Target};
 use crate::machines::{interruptible, join_names, wait};
-use crate::project::run_state::{self, RunOptions};
+use crate::storage::volumes::mirrors;
 use crate::ui::{Ui, count, duration};
-use crate::volumes::mirrors;
 
 /// A user who has pressed Ctrl-C waits for the resume.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(10);

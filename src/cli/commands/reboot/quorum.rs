@@ -49,7 +49,7 @@ mod tests {
     use mill_api::recovery::Voter;
 
     use super::*;
-    use crate::fixtures;
+    use crate::tests::fixtures;
 
     /// Each letter is a node: a voter that is up (`V`), suspect (`?`) or down (`v`), a spare primary (`S`, `s`), or a worker (`W`).
     fn may_reboot_first(letters: &str) -> bool {

@@ -13,10 +13,10 @@ use mill_api::secrets::{Secret, SecretHistory, SecretSet, SecretUse};
 
 use self::which::WhichArgs;
 use crate::connection::ConnectionArgs;
+use crate::connection::invocation::Invocation;
+use crate::deploy::follow;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::follow;
-use crate::invocation::Invocation;
 use crate::ui::{Align, Colour, Table, Terminal, Ui, age};
 
 /// Manage secrets
@@ -391,7 +391,7 @@ fn render_history(history: &SecretHistory, terminal: &Terminal) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{fixtures, golden};
+    use crate::tests::{fixtures, golden};
 
     #[test]
     fn secrets_are_listed_with_who_uses_them_and_who_is_behind() {

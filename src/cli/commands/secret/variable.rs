@@ -8,8 +8,8 @@ use mill_api::Api;
 use mill_model::{SecretBox, SecretId};
 
 use crate::error::CliError;
+use crate::source::variables;
 use crate::ui::Ui;
-use crate::variables;
 
 /// Gives the value to the stored variable of the secret's name. If an env file has that variable instead, it warns.
 pub(super) async fn update(
@@ -40,7 +40,7 @@ pub(super) async fn update(
     match state.origin.and_then(|origin| origin.env_file).filter(|file| file.defined.contains(name)) {
         Some(file) => ui.say(&format!(
             "warning: change {name} in {} too, or the next deploy brings the old value back",
-            crate::escape::line(&file.paths.join(" or "))
+            crate::ui::escape::line(&file.paths.join(" or "))
         )),
         None => Ok(()),
     }

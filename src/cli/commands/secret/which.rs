@@ -5,10 +5,10 @@ use mill_api::names::closest;
 use mill_api::secrets::Secret;
 use mill_model::{ProjectName, SecretId};
 
-use crate::config_file::ProjectHere;
+use crate::connection::invocation::{FILE, Invocation};
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::invocation::{FILE, Invocation};
+use crate::source::ProjectHere;
 
 /// A secret by its name.
 #[derive(Debug, Args)]

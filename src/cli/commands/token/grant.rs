@@ -16,8 +16,8 @@ use mill_model::{
 
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::names::parse_project;
-use crate::workload::deployed_spec;
+use crate::source::names::parse_project;
+use crate::source::workload::deployed_spec;
 
 /// Containers without limits of their own that a preview token can run: five previews of a usual application.
 const PREVIEW_CONTAINERS: u32 = 20;

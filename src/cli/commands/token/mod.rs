@@ -218,7 +218,7 @@ fn list(tokens: &[TokenInfo], terminal: &Terminal) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{fixtures, golden};
+    use crate::tests::{fixtures, golden};
 
     #[test]
     fn tokens_are_shown_with_what_they_may_and_when_they_were_used() {

@@ -21,10 +21,10 @@ use tokio::time::Instant;
 use self::page::View;
 use self::rates::{PreviousSample, Sample};
 use crate::connection::ConnectionArgs;
-use crate::console::line;
+use crate::connection::invocation::Invocation;
 use crate::error::CliError;
-use crate::invocation::Invocation;
-use crate::screen::{read_events, take_over, told_to_end};
+use crate::interactive::console::line;
+use crate::ui::screen::{read_events, take_over, told_to_end};
 use crate::ui::{Terminal, Ui};
 
 /// Show live resource usage of nodes and allocs
@@ -40,7 +40,7 @@ use crate::ui::{Terminal, Ui};
 #[derive(Debug, Clone, Args)]
 pub(crate) struct TopArgs {
     /// Filter by project
-    #[arg(short, long, value_name = "PROJECT", value_parser = crate::names::parse_project)]
+    #[arg(short, long, value_name = "PROJECT", value_parser = crate::source::names::parse_project)]
     project: Option<ProjectName>,
 
     /// Sort order of the list
@@ -228,8 +228,8 @@ impl<'a> State<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tests::{fixtures, golden};
     use crate::ui::Terminal;
-    use crate::{fixtures, golden};
 
     #[test]
     fn a_table_for_scripts_and_a_page_for_terminals() {

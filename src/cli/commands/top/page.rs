@@ -6,8 +6,7 @@ use ratatui::layout::Size;
 
 use super::Sort;
 use super::rates::{AllocRow, NodeRow, Sample, percent};
-use crate::render;
-use crate::ui::{Align, Colour, Table, Terminal, cores, count, memory};
+use crate::ui::{Align, Colour, Table, Terminal, cores, count, memory, render};
 
 /// From here on a part of a limit is worth a look.
 const MUCH_PERCENT: u32 = 80;

@@ -185,7 +185,7 @@ pub(super) fn sort(rows: &mut [AllocRow], by: Sort) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixtures;
+    use crate::tests::fixtures;
 
     #[test]
     fn a_rate_is_of_one_container_and_of_time_that_went_by() {

@@ -11,14 +11,14 @@ use mill_model::{Bytes, NodeName, VolumeId};
 
 use super::restore_all::{self, Restore};
 use crate::connection::ConnectionArgs;
+use crate::connection::invocation::Invocation;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::invocation::Invocation;
-use crate::logs::{Moment, parse_moment};
-use crate::name_args::{VolumeOrAll, VolumeSelection};
+use crate::interactive::logs::{Moment, parse_moment};
+use crate::source::name_args::{VolumeOrAll, VolumeSelection};
+use crate::storage::volumes::backups::stored;
+use crate::storage::volumes::transfer::{finish, say_secrets};
 use crate::ui::Ui;
-use crate::volumes::backups::stored;
-use crate::volumes::transfer::{finish, say_secrets};
 
 /// Restore a volume from a backup
 ///

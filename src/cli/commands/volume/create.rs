@@ -9,14 +9,14 @@ use mill_local::tree::archive;
 use mill_model::{Bytes, NodeName};
 
 use crate::connection::ConnectionArgs;
+use crate::connection::invocation::Invocation;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::invocation::Invocation;
-use crate::name_args::VolumeArg;
+use crate::source::name_args::VolumeArg;
+use crate::storage::volumes::seeds::{new_volume, volumes_after_deletion};
+use crate::storage::volumes::transfer::follow;
+use crate::storage::volumes::upload::upload;
 use crate::ui::Ui;
-use crate::volumes::seeds::{new_volume, volumes_after_deletion};
-use crate::volumes::transfer::follow;
-use crate::volumes::upload::upload;
 
 /// A tar archive without entries: its two end blocks.
 const EMPTY_ARCHIVE: [u8; 1024] = [0; 1024];

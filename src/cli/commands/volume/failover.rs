@@ -11,12 +11,12 @@ use mill_api::{Api, ClientError};
 use mill_model::{NodeName, ProjectName, VolumeId};
 
 use crate::connection::ConnectionArgs;
+use crate::connection::invocation::Invocation;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::invocation::Invocation;
-use crate::name_args::{VolumeOrAll, VolumeSelection};
+use crate::source::name_args::{VolumeOrAll, VolumeSelection};
+use crate::storage::volumes::transfer::{follow, names};
 use crate::ui::{Ui, count, duration};
-use crate::volumes::transfer::{follow, names};
 
 /// Start a volume's services on its standby copy, after its node or its disk has failed
 ///

@@ -11,13 +11,13 @@ use mill_local::tree::{Walk, archive};
 use mill_model::{Bytes, NodeName};
 
 use crate::connection::ConnectionArgs;
+use crate::connection::invocation::Invocation;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::invocation::Invocation;
-use crate::name_args::VolumeArg;
+use crate::source::name_args::VolumeArg;
+use crate::storage::volumes::transfer::{finish, request};
+use crate::storage::volumes::upload::upload;
 use crate::ui::Ui;
-use crate::volumes::transfer::{finish, request};
-use crate::volumes::upload::upload;
 
 /// Import a directory, tar archive or Docker volume into a volume
 ///

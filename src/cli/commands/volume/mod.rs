@@ -17,12 +17,12 @@ use mill_api::{Api, ClientError, Code};
 use mill_model::VolumeId;
 
 use crate::connection::ConnectionArgs;
+use crate::connection::invocation::Invocation;
 use crate::error::CliError;
-use crate::invocation::Invocation;
-use crate::name_args::VolumeArg;
-use crate::render::volumes::list;
+use crate::source::name_args::VolumeArg;
+use crate::storage::volumes::{self, recovery};
 use crate::ui::Ui;
-use crate::volumes::{self, recovery};
+use crate::ui::render::volumes::list;
 
 /// Manage persistent volumes
 #[derive(Debug, Args)]

@@ -7,12 +7,12 @@ use mill_model::text::space;
 use mill_model::{Bytes, NodeName};
 
 use crate::connection::ConnectionArgs;
+use crate::connection::invocation::Invocation;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::invocation::Invocation;
-use crate::name_args::VolumeArg;
+use crate::source::name_args::VolumeArg;
+use crate::storage::volumes::transfer::{finish, names, request};
 use crate::ui::Ui;
-use crate::volumes::transfer::{finish, names, request};
 
 /// Move a volume and its services to another node, or change its size
 ///

@@ -7,13 +7,13 @@ use mill_model::{NodeName, VolumeId};
 use tokio::time::{Instant, sleep};
 
 use crate::connection::ConnectionArgs;
+use crate::connection::invocation::Invocation;
+use crate::deploy::follow::interrupted;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::follow::interrupted;
-use crate::invocation::Invocation;
-use crate::name_args::VolumeArg;
+use crate::source::name_args::VolumeArg;
+use crate::storage::volumes::transfer::LOOK_EVERY;
 use crate::ui::{Ui, duration};
-use crate::volumes::transfer::LOOK_EVERY;
 
 /// Detach a cloud volume now and attach it to another node
 ///

@@ -10,13 +10,13 @@ use mill_model::text::space;
 
 use super::whole_project;
 use crate::connection::ConnectionArgs;
+use crate::connection::invocation::Invocation;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::invocation::Invocation;
-use crate::logs::{Moment, parse_moment};
-use crate::name_args::{VolumeArg, VolumeOrAll, VolumeSelection};
+use crate::interactive::logs::{Moment, parse_moment};
+use crate::source::name_args::{VolumeArg, VolumeOrAll, VolumeSelection};
+use crate::storage::volumes::transfer::{follow, names};
 use crate::ui::{Align, Table, Terminal, Ui, age, ahead};
-use crate::volumes::transfer::{follow, names};
 
 /// List or delete the former data of volumes
 ///

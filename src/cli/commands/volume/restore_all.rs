@@ -11,13 +11,13 @@ use mill_model::text::{short_id, space};
 use mill_model::{NodeName, ProjectName, Timestamp, VolumeId};
 
 use super::whole_project::{answer, existing_volumes};
+use crate::deploy::run_state::{self, RunOptions};
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::project::run_state::{self, RunOptions};
+use crate::storage::volumes::backups::stored;
+use crate::storage::volumes::transfer::{follow, names, request, say_secrets};
 use crate::ui::Ui;
 use crate::ui::stderr::on_stderr;
-use crate::volumes::backups::stored;
-use crate::volumes::transfer::{follow, names, request, say_secrets};
 
 pub(super) struct Restore<'a> {
     pub(super) project: &'a ProjectName,

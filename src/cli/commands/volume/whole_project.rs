@@ -15,8 +15,8 @@ use mill_model::{NodeName, ProjectName, Timestamp, VolumeId};
 
 use crate::error::CliError;
 use crate::exit::Exit;
+use crate::storage::volumes::transfer::{follow, names, request};
 use crate::ui::Ui;
-use crate::volumes::transfer::{follow, names, request};
 
 /// Time within which the nodes delete the volumes of one command.
 const DELETION_TIME: Duration = Duration::from_secs(10);

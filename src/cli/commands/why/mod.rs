@@ -5,11 +5,11 @@ mod node;
 use clap::Args;
 
 use crate::connection::ConnectionArgs;
+use crate::connection::invocation::Invocation;
 use crate::error::CliError;
-use crate::invocation::Invocation;
-use crate::name_args::ProjectOption;
-use crate::render::why::render;
+use crate::source::name_args::ProjectOption;
 use crate::ui::Ui;
+use crate::ui::render::why::render;
 
 /// Diagnose a service, a task or a node, and suggest a fix
 #[derive(Debug, Args)]
@@ -28,7 +28,9 @@ pub(crate) struct WhyArgs {
 pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &WhyArgs) -> Result<(), CliError> {
     let api = &invocation.api()?;
     let workload =
-        match crate::workload::find(api, invocation, &args.project.prefix(invocation, &args.name)?).await {
+        match crate::source::workload::find(api, invocation, &args.project.prefix(invocation, &args.name)?)
+            .await
+        {
             Ok(workload) => workload,
             Err(error) => {
                 let Ok(Some(why)) = node::explain(api, &args.name).await else { return Err(error) };

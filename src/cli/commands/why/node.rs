@@ -9,7 +9,7 @@ use mill_api::{Api, ClientError};
 use mill_model::availability::Verdict;
 use serde::Serialize;
 
-use crate::render::{events, incidents};
+use crate::ui::render::{events, incidents};
 use crate::ui::{Colour, Terminal, age, printable};
 
 /// Enough for a failure, the failover and the return.

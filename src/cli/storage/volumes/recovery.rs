@@ -1,0 +1,98 @@
+//! Explains how replaced and deleted data is brought back.
+
+use mill_api::Api;
+use mill_api::transfers::{REPLACED, Transfer, TransferKind};
+use mill_api::volumes::Volume;
+use mill_model::VolumeId;
+use mill_model::limits::DISK_RECLAIM_PERCENT;
+
+use crate::error::CliError;
+use crate::ui::Ui;
+
+/// Says how to bring deleted volumes back, and how to free their space.
+pub(crate) fn explain_recovery(ui: &mut Ui<'_>, volumes: &[VolumeId]) -> Result<(), CliError> {
+    let Some(first) = volumes.first() else { return Ok(()) };
+    let (revert, delete) = match volumes {
+        [_] => (format!("`mill volume revert {first}` brings it back"), "it"),
+        _ => (format!("`mill volume revert --all -p {}` brings it back", first.project), "one volume"),
+    };
+    ui.say(&format!(
+        "the data is kept for a day, unless its disk is {DISK_RECLAIM_PERCENT}% full or the space is needed: {revert}, \
+         and `mill volume replaced {first} --delete` removes {delete} now"
+    ))
+}
+
+/// Says how to undo a completed transfer, if its node has kept the previous data. Nodes of earlier versions keep none.
+pub(crate) async fn explain_undo(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    id: &VolumeId,
+    done: &Transfer,
+) -> Result<(), CliError> {
+    if !super::transfer::is_resize(done) && !matches!(done.kind, TransferKind::Import | TransferKind::Restore)
+    {
+        return Ok(());
+    }
+    let all = api.call(REPLACED, id, &()).await.unwrap_or_default();
+    let Some(data) = all.last().filter(|data| !data.standby && data.replaced_at >= done.begun_at) else {
+        return Ok(());
+    };
+    ui.say(&format!(
+        "the previous data is kept for a day: `mill volume revert {id} --to {}` brings it back",
+        data.id
+    ))
+}
+
+/// Warns if a restore or an import has filled an anonymous volume that no replica has. Several replicas get new volumes when their
+/// node fails, and keep those.
+pub(super) async fn warn_if_unused(ui: &mut Ui<'_>, api: &Api, done: &Transfer) -> Result<(), CliError> {
+    if !matches!(done.kind, TransferKind::Import | TransferKind::Restore) || done.failover {
+        return Ok(());
+    }
+    let mut volumes = api.volumes().await.unwrap_or_default();
+    volumes.retain(|volume| volume.project == done.project && !volume.deleted);
+    let filled = volumes.iter().filter(|volume| done.volumes.contains(&volume.name));
+    filled.filter_map(|volume| unused_warning(volume, &volumes)).try_for_each(|warning| ui.say(&warning))
+}
+
+/// Anonymous volumes of one service and path differ only in the number at the end of their names.
+fn unused_warning(filled: &Volume, all: &[Volume]) -> Option<String> {
+    fn stem(volume: &Volume) -> Option<&str> {
+        Some(volume.name.as_str().strip_prefix("anon-")?.rsplit_once('-')?.0)
+    }
+    let own = stem(filled).filter(|_| filled.used_by.is_none())?;
+    let other = all.iter().find(|it| it.used_by.is_some() && stem(it) == Some(own))?;
+    let service = format!("{}/{}", other.project, other.used_by.as_ref()?);
+    Some(format!(
+        "warning: no replica uses {}, because {service} has other volumes. A further replica gets an unused one. \
+         To replace a volume that is in use: `mill down`, `mill volume delete {}`, `mill up`",
+        filled.id(),
+        other.id()
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::fixtures;
+
+    #[test]
+    fn restored_volume_is_reported_if_the_replicas_have_others() {
+        let volume = |name: &str, user: Option<&str>| Volume {
+            name: name.parse().unwrap(),
+            used_by: user.map(|it| it.parse().unwrap()),
+            ..fixtures::volumes().remove(2)
+        };
+        let all = [
+            volume("anon-db-data-1", None),
+            volume("anon-db-data-3", Some("db")),
+            volume("anon-web-tmp-1", None),
+            volume("db-data-2", None),
+        ];
+        let warnings = all.each_ref().map(|it| unused_warning(it, &all));
+        assert_eq!(warnings.each_ref().map(Option::is_some), [true, false, false, false]);
+        assert!(
+            warnings[0].as_ref().unwrap().ends_with("`mill volume delete shop/anon-db-data-3`, `mill up`")
+        );
+    }
+}
