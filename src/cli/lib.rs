@@ -30,7 +30,7 @@ use futures::future::LocalBoxFuture;
 
 pub use self::app::complete::{SupportedShell, answer as complete};
 pub use self::app::man::pages as man_pages;
-pub use self::app::node_args::{CONFIG_FILE, NodeArgs, SOCKET};
+pub use self::app::node_args::NodeArgs;
 pub use self::app::node_commands::{CleanArgs, DaemonArgs, DevArgs, NodeCommand, PackageArgs, PlaneArgs};
 use self::app::usage_errors::{tell, with_own_exit_code};
 use self::app::{
@@ -45,7 +45,7 @@ use self::commands::{
     settings, ship, spawn, status, stop, token, top, undeploy, unseal, up, version, volume, why,
 };
 use self::connection::invocation::{self, Invocation};
-pub use self::connection::shell::Shell;
+pub use self::connection::shell::{CONFIG_FILE, SOCKET, Shell};
 pub use self::connection::text_file::read_text;
 pub use self::error::CliError;
 pub use self::exit::Exit;

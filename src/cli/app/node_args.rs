@@ -2,11 +2,6 @@
 
 use clap::Args;
 
-/// The daemon's control socket: where the CLI of this machine's root finds it.
-pub const SOCKET: &str = "/run/mill/mill.sock";
-/// The daemon's settings.
-pub const CONFIG_FILE: &str = "/etc/mill/node.kdl";
-
 /// Settings of a node, as typed. Each can also be set in the environment and, for `mill daemon`, in the file.
 #[derive(Debug, Default, Clone, Args)]
 pub struct NodeArgs {

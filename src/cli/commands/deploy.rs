@@ -8,8 +8,9 @@ use mill_model::DeployId;
 
 use crate::connection::ConnectionArgs;
 use crate::connection::invocation::Invocation;
+use crate::deploy::apply::BegunDeploy;
 use crate::deploy::intent::{Goal, Intent};
-use crate::deploy::planner::{BegunDeploy, Planner};
+use crate::deploy::planner::Planner;
 use crate::deploy::policy::Audience;
 use crate::deploy::readiness::{self, Patience};
 use crate::deploy::report::{addresses, dns_records};
@@ -18,6 +19,7 @@ use crate::error::CliError;
 use crate::exit::Exit;
 use crate::source::FileArgs;
 use crate::storage::image::BuildArgs;
+use crate::ui::signals::interrupted;
 use crate::ui::{self, Ui};
 
 /// Deploy a project from a mill.kdl or Compose file
@@ -73,7 +75,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &DeployA
     if let Some(id) = args.attach {
         let api = invocation.api()?;
         let deploy = api.deploy_status(id).await?;
-        return follow::follow(ui, &api, &deploy, follow::interrupted()).await;
+        return follow::follow(ui, &api, &deploy, interrupted()).await;
     }
     if let Some(cancel) = args.cancel {
         let api = invocation.api()?;

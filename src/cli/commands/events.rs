@@ -9,9 +9,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::connection::ConnectionArgs;
-use crate::deploy::follow::interrupted;
 use crate::error::CliError;
 use crate::ui::render::events::render;
+use crate::ui::signals::interrupted;
 use crate::ui::{Colour, Terminal, Ui, printable, reader_gone};
 
 /// Show cluster events

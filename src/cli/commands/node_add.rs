@@ -12,9 +12,10 @@ use mill_model::{NodeName, RoleName};
 use crate::connection::ConnectionArgs;
 use crate::connection::invocation::Invocation;
 use crate::error::CliError;
+use crate::machines::login;
 use crate::machines::membership::MemberArgs;
 use crate::machines::setup::{self, Candidate, Identity, Invitation, JOIN_TOKEN_LIFE, SetupArgs};
-use crate::machines::{interruptible, login};
+use crate::ui::signals::interruptible;
 use crate::ui::{Ui, render};
 
 /// Install Mill on machines over SSH, and add them to the cluster

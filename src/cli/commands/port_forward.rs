@@ -10,13 +10,13 @@ use tokio::net::TcpListener;
 
 use crate::connection::ConnectionArgs;
 use crate::connection::invocation::Invocation;
-use crate::deploy::follow::interrupted;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::interactive::exec::began;
 use crate::interactive::forwarding::serve;
 use crate::source::name_args::ProjectOption;
 use crate::ui::Ui;
+use crate::ui::signals::interrupted;
 
 /// Forward local ports to a service
 ///

@@ -11,6 +11,7 @@ use crate::exit::Exit;
 use crate::source::name_args::ProjectOption;
 use crate::source::workload;
 use crate::ui::Ui;
+use crate::ui::signals::interrupted;
 
 /// Promote the canaries and finish the rollout
 ///
@@ -59,6 +60,6 @@ pub(crate) async fn run(
     // A deploy whose watch has ended may be over already, and its outcome is still to be told.
     match args.detach && !deploy.state.is_over() {
         true => follow::begun(ui, api, &deploy, true).await,
-        false => follow::follow(ui, api, &deploy, follow::interrupted()).await,
+        false => follow::follow(ui, api, &deploy, interrupted()).await,
     }
 }

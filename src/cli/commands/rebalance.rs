@@ -8,9 +8,9 @@ use mill_api::rebalance::{Rebalance, RebalanceState, ReplicaMove};
 use tokio::time::{Instant, sleep};
 
 use crate::connection::ConnectionArgs;
-use crate::deploy::follow::interrupted;
 use crate::error::CliError;
 use crate::exit::Exit;
+use crate::ui::signals::interrupted;
 use crate::ui::{Align, Table, Terminal, Ui};
 
 /// Interval for asking how far it is. A small container moves within a fifth of a second.

@@ -7,8 +7,8 @@ use mill_api::Api;
 use mill_api::registries::{RegistryInfo, SetRegistry};
 use mill_model::RegistryHost;
 
-use crate::app::node_args::CONFIG_FILE;
 use crate::connection::ConnectionArgs;
+use crate::connection::shell::CONFIG_FILE;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::ui::secret_input::SecretSource;

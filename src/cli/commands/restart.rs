@@ -4,7 +4,8 @@ use clap::Args;
 
 use crate::connection::ConnectionArgs;
 use crate::connection::invocation::Invocation;
-use crate::deploy::run_state::{self, RunOptions};
+use crate::deploy::restart;
+use crate::deploy::run_state::RunOptions;
 use crate::error::CliError;
 use crate::source::SourceArgs;
 use crate::source::name_args::ProjectOption;
@@ -43,5 +44,5 @@ pub(crate) async fn run(
     let file_replicas = services.iter().map(|service| (service.workload.clone(), 0)).collect();
     let options = RunOptions { services, file_replicas, grace: None, detach: args.detach };
     let files = SourceArgs::default().compose_files(invocation).ok();
-    run_state::restart(ui, invocation, files.as_ref(), &options).await
+    restart::run(ui, invocation, files.as_ref(), &options).await
 }

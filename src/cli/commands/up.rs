@@ -6,9 +6,10 @@ use clap::Args;
 
 use crate::connection::ConnectionArgs;
 use crate::connection::invocation::Invocation;
+use crate::deploy::apply::BegunDeploy;
 use crate::deploy::intent::{Goal, Intent};
 use crate::deploy::known_warnings::KnownWarnings;
-use crate::deploy::planner::{BegunDeploy, Planner};
+use crate::deploy::planner::Planner;
 use crate::deploy::policy::Audience;
 use crate::deploy::readiness::{self, Patience};
 use crate::deploy::report::addresses::Report;

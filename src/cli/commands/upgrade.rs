@@ -17,7 +17,8 @@ use crate::machines::facts::Facts;
 use crate::machines::install::{PackageArgs, Packages};
 use crate::machines::machine::Machine;
 use crate::machines::selection::{self, SshArgs, Target};
-use crate::machines::{interruptible, join_names, wait};
+use crate::machines::{join_names, wait};
+use crate::ui::signals::interruptible;
 use crate::ui::{Ui, count};
 
 /// Upgrade Mill on the nodes over SSH, one at a time

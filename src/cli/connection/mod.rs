@@ -21,11 +21,10 @@ use mill_local::host::CAN_BE_NODE;
 use mill_model::NodeName;
 
 use self::contexts::{Context, Contexts, ContextsError, SshLogin};
-use self::shell::Shell;
+use self::shell::{SOCKET, Shell};
 use self::text_file::read_text;
 use super::error::CliError;
 use super::exit::Exit;
-use crate::app::node_args::SOCKET;
 
 /// Options for the answer's format and the connection.
 #[derive(Debug, Default, Clone, Args)]

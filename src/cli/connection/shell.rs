@@ -3,7 +3,11 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use crate::app::node_args::SOCKET;
+/// The daemon's control socket: where the CLI of this machine's root finds it.
+pub const SOCKET: &str = "/run/mill/mill.sock";
+
+/// The daemon's settings.
+pub const CONFIG_FILE: &str = "/etc/mill/node.kdl";
 
 /// The inputs of a command besides its arguments. Tests build one for each client that they simulate.
 #[derive(Debug, Clone)]

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use mill_api::Api;
+use mill_api::deploys::Deploy;
 use mill_api::plan::Change;
 use mill_model::names::VolumeName;
 use mill_model::{VolumeId, WorkloadName};
@@ -11,7 +12,6 @@ use super::down::Down;
 use super::finding::{Finding, FindingKind};
 use super::intent::{Goal, Intent};
 use super::plan::{Plan, Step};
-use super::planner::BegunDeploy;
 use super::policy::{Action, Audience};
 use super::review::{self, Review};
 use super::{changes, exited, forecast};
@@ -21,6 +21,14 @@ use crate::source::workload::deployed_spec;
 use crate::source::{Deployment, variables};
 use crate::storage::volumes::{backups, seeds};
 use crate::ui::Ui;
+
+/// A deploy that the cluster has accepted.
+pub(crate) struct BegunDeploy {
+    pub(crate) deployment: Deployment,
+    pub(crate) deploy: Deploy,
+    /// True if it creates all of its services.
+    pub(crate) is_first: bool,
+}
 
 impl Plan {
     /// Fails unless the cluster and the user accept the plan.

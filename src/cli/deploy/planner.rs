@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use mill_api::deploys::{Deploy, DeployRequest};
+use mill_api::deploys::DeployRequest;
 use mill_api::{Api, ClientError, Code};
 use mill_compose::is_pulling;
 use mill_model::WorkloadName;
 use mill_model::limits::DEPLOYS_WAITING_MAX;
 
 use super::apply;
+use super::apply::BegunDeploy;
 use super::facts::Facts;
 use super::intent::{Goal, Intent};
 use super::plan::Plan;
@@ -27,14 +28,6 @@ pub(crate) struct Planner<'a> {
     pub(crate) file: &'a FileArgs,
     pub(crate) format: Format,
     pub(crate) watch: Option<Duration>,
-}
-
-/// A deploy that the cluster has accepted.
-pub(crate) struct BegunDeploy {
-    pub(crate) deployment: Deployment,
-    pub(crate) deploy: Deploy,
-    /// True if it creates all of its services.
-    pub(crate) is_first: bool,
 }
 
 impl Planner<'_> {

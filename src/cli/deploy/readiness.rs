@@ -11,9 +11,9 @@ use mill_model::spec::defaults::UPDATE_DEADLINE;
 use mill_model::{ProjectSpec, ServiceSpec, Workload};
 use tokio::time::{Instant, sleep};
 
-use super::follow::interrupted;
 use crate::error::{Because, CliError};
 use crate::exit::Exit;
+use crate::ui::signals::interrupted;
 use crate::ui::{Ui, duration};
 
 /// A crashed replica is restarted after at most 60 s. This covers one more attempt and its start.

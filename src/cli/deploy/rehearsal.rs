@@ -8,7 +8,7 @@ use mill_model::ProjectSpec;
 use mill_model::text::{short_id, space};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::follow::{self, interrupted, terminated};
+use super::follow;
 use super::plan::{Plan, Step};
 use super::planner::Planner;
 use super::policy::Audience;
@@ -16,6 +16,7 @@ use super::readiness::{self, Patience};
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::source::Deployment;
+use crate::ui::signals::{interrupted, terminated};
 use crate::ui::{Ui, duration};
 
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);

@@ -3,15 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use mill_api::deploys::{DeployRequest, RELOAD, RUN_STATE, RunStateRequest, ServiceOutcome};
-use mill_api::services::Service;
-use mill_api::{Api, ClientError};
+use mill_api::Api;
+use mill_api::deploys::{RUN_STATE, RunStateRequest, SCALE, ScaleRequest, ServiceOutcome};
+use mill_api::services::{Service, ServiceState};
 use mill_model::{ProjectName, RunAction, Workload};
 
-use super::{follow, reload, scaling};
-use crate::connection::invocation::Invocation;
+use super::follow;
 use crate::error::CliError;
-use crate::source::ComposeFiles;
 use crate::ui::{self, Ui};
 
 #[derive(Default)]
@@ -26,12 +24,12 @@ pub(crate) struct RunOptions {
 }
 
 impl RunOptions {
-    pub(super) fn replicas_of(&self, service: &Service) -> u32 {
+    fn replicas_of(&self, service: &Service) -> u32 {
         self.file_replicas.get(&service.workload).copied().unwrap_or(1)
     }
 
     /// Returns the services that a start or a restart acts on.
-    fn startable(&self) -> impl Iterator<Item = &Service> {
+    pub(super) fn startable(&self) -> impl Iterator<Item = &Service> {
         self.services
             .iter()
             .filter(|service| service.wanted > 0 || service.stopped || self.replicas_of(service) > 0)
@@ -61,43 +59,6 @@ pub(crate) async fn start(
     Batch { action: RunAction::Start, services: options.startable().collect(), options, detach: false }
         .run(ui, api)
         .await
-}
-
-/// A service that mounts some of `files` gets their current contents, in a deploy of its own.
-pub(crate) async fn restart(
-    ui: &mut Ui<'_>,
-    invocation: &Invocation,
-    files: Option<&ComposeFiles>,
-    options: &RunOptions,
-) -> Result<(), CliError> {
-    let api = &invocation.api()?;
-    let mut batch = Batch { action: RunAction::Restart, services: vec![], options, detach: false };
-    let mut services = options.startable().peekable();
-    while let Some(service) = services.next() {
-        let workload = &service.workload;
-        ui::target_line::announce(ui, Some(&workload.project))?;
-        let Some(request) = Box::pin(reload::prepare(ui, invocation, files.cloned(), workload)).await? else {
-            batch.services.push(service);
-            continue;
-        };
-
-        // Its dependencies come first.
-        batch.run(ui, api).await.map_err(in_sequence(false))?;
-        batch.services.clear();
-        match api.call(RELOAD, workload, &DeployRequest { grace: options.grace, ..request }).await {
-            Err(ClientError::Refused(error)) => {
-                reload::warn(ui, workload, &error.message)?;
-                batch.services.push(service);
-            }
-            result => {
-                let is_last = services.peek().is_none();
-                let followed = follow::begun(ui, api, &result?, options.detach && is_last).await;
-                followed.map_err(in_sequence(is_last))?;
-            }
-        }
-    }
-    Batch { detach: options.detach, ..batch }.run(ui, api).await?;
-    Ok(())
 }
 
 /// One action on several services. Those of one project share a deploy.
@@ -137,7 +98,7 @@ impl Batch<'_> {
             let result = if has_run_states {
                 own.send(ui, api, project).await
             } else {
-                scaling::run(ui, api, &own).await
+                scale_each(ui, api, &own).await
             };
             changed.extend(result.map_err(in_sequence(is_last))?);
         }
@@ -164,4 +125,36 @@ impl Batch<'_> {
 /// Returns a function that completes the error of one deploy among several.
 pub(super) fn in_sequence(is_last: bool) -> impl FnOnce(CliError) -> CliError {
     move |error| if is_last { error } else { error.if_interrupted("the remaining services weren't changed") }
+}
+
+/// Stops and starts services by scaling one at a time, in a cluster that has nodes before Mill 0.3. Returns those that have
+/// changed.
+async fn scale_each(ui: &mut Ui<'_>, api: &Api, batch: &Batch<'_>) -> Result<Vec<Workload>, CliError> {
+    let grace = batch.options.grace;
+    let mut services = batch.services.clone();
+    if batch.action == RunAction::Stop {
+        services.reverse();
+    }
+
+    let mut changed = vec![];
+    for (index, service) in services.iter().enumerate() {
+        let Service { workload, wanted, .. } = service;
+        let stop = async || api.call(SCALE, workload, &ScaleRequest { replicas: 0, grace }).await;
+        let deploy = match batch.action {
+            RunAction::Stop => stop().await?,
+            _ if *wanted == 0 => api.scale(workload, batch.options.replicas_of(service)).await?,
+            RunAction::Start if service.running > 0 || service.state == ServiceState::Deploying => continue,
+            // Only a scale has a grace period there.
+            RunAction::Restart if grace.is_some() => {
+                let stopped = follow::begun(ui, api, &stop().await?, false).await;
+                stopped.map_err(|error| error.if_interrupted(format!("{workload} wasn't started again")))?;
+                api.scale(workload, *wanted).await?
+            }
+            RunAction::Start | RunAction::Restart => api.restart(workload).await?,
+        };
+        let is_last = index + 1 == services.len();
+        follow::begun(ui, api, &deploy, batch.detach && is_last).await.map_err(in_sequence(is_last))?;
+        changed.push(workload.clone());
+    }
+    Ok(changed)
 }

@@ -9,11 +9,12 @@ use mill_local::ssh::{Destination, Input};
 use serde::Serialize;
 
 use super::setup::{self, Candidate, Identity, Invitation, JOIN_TOKEN_LIFE, SetupArgs};
-use super::{interruptible, login, membership, public_address};
+use super::{login, membership, public_address};
 use crate::connection::contexts::{self, Contexts};
 use crate::connection::{self, logins};
 use crate::error::CliError;
 use crate::exit::Exit;
+use crate::ui::signals::interruptible;
 use crate::ui::{Ui, render};
 
 /// A cluster to form.

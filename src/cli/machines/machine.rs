@@ -10,8 +10,8 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use super::facts::{self, Facts};
-use crate::app::node_args::SOCKET;
 use crate::connection::contexts::SshLogin;
+use crate::connection::shell::SOCKET;
 use crate::error::{Because, CliError};
 use crate::exit::Exit;
 use crate::ui::{Ui, hidden};

@@ -24,21 +24,6 @@ pub use self::install::set_release_url;
 pub(crate) use self::remote_mill::RemoteMill;
 pub(crate) use self::selection::SshArgs;
 pub(crate) use self::setup::SetupArgs;
-use crate::deploy::follow::{interrupted, terminated};
-use crate::error::CliError;
-use crate::exit::Exit;
-
-/// Runs work until Ctrl-C or SIGTERM. From here on Ctrl-C no longer ends a prompt, so all questions come before.
-pub(crate) async fn interruptible<T>(work: impl Future<Output = Result<T, CliError>>) -> Result<T, CliError> {
-    tokio::select! {
-        // `ssh` gets the signal too, and its failure is not the cause.
-        biased;
-        () = interrupted() => {}
-        () = terminated() => {}
-        result = work => return result,
-    }
-    Err(CliError::new(Exit::Interrupted, "interrupted").hint("run the command again to continue"))
-}
 
 pub(crate) fn join_names<T: ToString>(names: impl IntoIterator<Item = T>, separator: &str) -> String {
     names.into_iter().map(|name| name.to_string()).collect::<Vec<_>>().join(separator)

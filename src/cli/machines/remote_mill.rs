@@ -4,8 +4,8 @@ use mill_local::ssh::Input;
 use mill_model::NodeName;
 
 use super::selection::{SshArgs, Target, connect_to_cluster, log_in, select};
-use crate::app::node_args::SOCKET;
 use crate::connection::invocation::Invocation;
+use crate::connection::shell::SOCKET;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::ui::{Ui, printable};

@@ -61,15 +61,6 @@ impl ProjectSpelling {
     }
 }
 
-/// Changes that a command's options make to a Compose project.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct ComposeChanges {
-    /// True if named services come without their dependencies.
-    pub(crate) skips_dependencies: bool,
-    /// The content of a last override file.
-    pub(crate) overrides: Option<serde_json::Value>,
-}
-
 /// The part of a project that its files define.
 pub(crate) struct ProjectFiles {
     pub(crate) name: ProjectName,

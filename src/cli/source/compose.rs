@@ -18,7 +18,7 @@ use mill_model::choices::DeployChoices;
 use mill_model::compose::ProjectOrigin;
 
 use super::stored_files::{self, ServerFiles, name_in, path_in, text_digest};
-use super::{ComposeChanges, Disk, attachments, variables};
+use super::{Disk, attachments, variables};
 use crate::connection::invocation::Invocation;
 use crate::connection::shell::Shell;
 use crate::error::CliError;
@@ -34,6 +34,15 @@ pub(crate) struct ComposeFiles {
     pub(crate) is_adoption: bool,
     /// Those that an adoption has stored. The look-up reads them.
     pub(crate) server_files: Option<ServerFiles>,
+}
+
+/// Changes that a command's options make to a Compose project.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct ComposeChanges {
+    /// True if named services come without their dependencies.
+    pub(crate) skips_dependencies: bool,
+    /// The content of a last override file.
+    pub(crate) overrides: Option<serde_json::Value>,
 }
 
 /// A project that can be deployed.

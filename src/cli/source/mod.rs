@@ -33,15 +33,16 @@ use mill_config::{Code, ValidConfig};
 use mill_model::choices::ServicePort;
 use mill_model::{ImageRef, ProjectName, ProjectSpec, WorkloadName};
 
-pub(crate) use self::args::{ComposeChanges, Format, ProjectSpelling, SourceArgs};
-pub(crate) use self::compose::{ComposeFiles, ComposeProject, find_service};
+pub(crate) use self::args::{Format, ProjectSpelling, SourceArgs};
+pub(crate) use self::compose::{ComposeChanges, ComposeFiles, ComposeProject, find_service};
 pub(crate) use self::disk::Disk;
 pub(crate) use self::grants::OfferedGrant;
 pub(crate) use self::pull::{Pull, PullPolicy, adopted_tag};
 use crate::connection::invocation::{FILE, Invocation};
-use crate::error::{CliError, draw};
+use crate::error::CliError;
 use crate::exit::Exit;
 use crate::ui::Ui;
+use crate::ui::failure::draw;
 
 /// Options for the files, and for values that replace those in them.
 #[derive(Debug, Clone, Default, Args)]

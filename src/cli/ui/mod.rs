@@ -1,11 +1,14 @@
 //! Writes the output of a command: data to one stream, messages to the other. Each may be a terminal.
 
 pub mod escape;
+pub(crate) mod failure;
 pub(crate) mod hidden;
 pub(crate) mod hints;
+pub(crate) mod live;
 pub(crate) mod render;
 pub(crate) mod screen;
 pub(crate) mod secret_input;
+pub(crate) mod signals;
 pub(crate) mod stderr;
 pub(crate) mod style;
 mod table;

@@ -1,6 +1,6 @@
 //! Lists the examples of the `mill compose` commands.
 
-use super::examples::Example;
+use super::Example;
 
 pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
     ("compose up", &[("mill compose up -d --wait", "Start the project, and wait until it is healthy.")]),

@@ -1,6 +1,6 @@
 //! Lists the examples of the `mill env` commands.
 
-use super::examples::Example;
+use super::Example;
 
 pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
     ("env", &[("mill env list", "List the environments and previews.")]),

@@ -1,7 +1,6 @@
 //! Provides a usage example of each command.
 
-/// A line, and what it does.
-pub(super) type Example = (&'static str, &'static str);
+use super::Example;
 
 /// The examples of a command, `["mill", "logs"]`.
 pub(super) fn of(path: &[&str]) -> &'static [Example] {

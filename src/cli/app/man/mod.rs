@@ -17,6 +17,9 @@ use crate::error::CliError;
 use crate::exit::{self, Exit};
 use crate::{Cli, PROGRAM};
 
+/// A command line, and its description.
+type Example = (&'static str, &'static str);
+
 /// Generate man pages for `mill` and each command
 #[derive(Debug, Args)]
 pub(crate) struct ManArgs {

@@ -1,6 +1,6 @@
 //! Lists the examples of the `mill volume` commands.
 
-use super::examples::Example;
+use super::Example;
 
 pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
     ("volume", &[("mill volume list", "List persistent volumes and their nodes.")]),

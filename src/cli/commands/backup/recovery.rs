@@ -13,10 +13,10 @@ use mill_model::text::{short_id, space};
 use mill_model::{VolumeId, Workload};
 use tokio::time::{Instant, sleep};
 
-use crate::deploy::follow::interrupted;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::storage::volumes::transfer::{LOOK_EVERY, PROGRESS_EVERY};
+use crate::ui::signals::interrupted;
 use crate::ui::{Ui, count, duration};
 
 /// Time after which a service that no node can take is reported. The leader has tried to place it by then.

@@ -3,8 +3,9 @@
 use std::io;
 
 use clap::Args;
+use mill_api::Api;
 use mill_api::allocs::{Alloc, WorkloadKind};
-use mill_model::WorkloadName;
+use mill_model::{DeployId, WorkloadName};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
@@ -13,11 +14,19 @@ use super::containers::{exit_code, state};
 use super::exits::{ExitWatch, POLL_INTERVAL, exit_with};
 use super::inside::{LogSelection, show_logs};
 use super::stop::stop_named;
-use super::up::FinishedDeploy;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::interactive::logs::{Attachment, End, LogOptions};
+use crate::source::Deployment;
 use crate::ui::Ui;
+
+/// A deploy that has succeeded.
+pub(super) struct FinishedDeploy {
+    pub(super) api: Api,
+    pub(super) deployment: Deployment,
+    /// `None` if there was nothing to do.
+    pub(super) id: Option<DeployId>,
+}
 
 #[derive(Debug, Args)]
 pub(super) struct AttachArgs {

@@ -9,10 +9,11 @@ use mill_compose::{Conversion, Findings, Model, SecretOrigin};
 use mill_local::files::canonicalize;
 
 use crate::connection::invocation::Invocation;
-use crate::error::{CliError, draw};
+use crate::error::CliError;
 use crate::exit::Exit;
 use crate::source::{ComposeFiles, SourceArgs};
 use crate::ui::Ui;
+use crate::ui::failure::draw;
 
 /// Convert a Compose file to mill.kdl
 ///

@@ -10,8 +10,8 @@ use serde_json::json;
 
 use super::Target;
 use super::containers::exit_code;
-use crate::deploy::follow::interrupted;
 use crate::error::CliError;
+use crate::ui::signals::interrupted;
 use crate::ui::{Ui, reader_gone};
 
 /// Docker's names for the events of a container.

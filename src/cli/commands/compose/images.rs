@@ -14,10 +14,10 @@ use super::Target;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::interactive::exec::variables;
-use crate::machines::interruptible;
 use crate::source::{ComposeChanges, FileArgs, find_service};
 use crate::storage::image::{self, PendingBuilds};
 use crate::ui::Ui;
+use crate::ui::signals::interruptible;
 use crate::ui::stderr::on_stderr;
 
 /// Resolve image tags for the next `up` or `run`

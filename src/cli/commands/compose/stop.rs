@@ -13,6 +13,7 @@ use super::Target;
 use super::containers::{Containers, definition, state};
 use crate::deploy::containers::runs_again;
 use crate::deploy::grace::GraceOption;
+use crate::deploy::restart;
 use crate::deploy::run_state::{self, RunOptions};
 use crate::deploy::stop_hooks::StopHooks;
 use crate::error::CliError;
@@ -171,7 +172,7 @@ pub(super) async fn restart(
     let options =
         run_options(target, startable(&api, target, &names, &args.services).await?, args.grace.get());
     let files = target.files().ok();
-    on_stderr(ui, async |ui| run_state::restart(ui, target.invocation, files.as_ref(), &options).await).await
+    on_stderr(ui, async |ui| restart::run(ui, target.invocation, files.as_ref(), &options).await).await
 }
 
 pub(super) async fn kill(ui: &mut Ui<'_>, target: &Target<'_>, args: &KillArgs) -> Result<(), CliError> {

@@ -3,15 +3,16 @@
 use clap::Args;
 use mill_api::Api;
 use mill_api::allocs::Alloc;
-use mill_model::{DeployId, Phase};
+use mill_model::Phase;
 
-use super::attach::{self, AttachArgs};
+use super::attach::{self, AttachArgs, FinishedDeploy};
 use super::containers::{Containers, exit_code, state};
 use super::{Target, one_offs};
+use crate::deploy::apply::BegunDeploy;
 use crate::deploy::containers::{ComposeOptions, Orphans};
 use crate::deploy::intent::{Goal, Intent};
 use crate::deploy::known_warnings::KnownWarnings;
-use crate::deploy::planner::{BegunDeploy, Planner};
+use crate::deploy::planner::Planner;
 use crate::deploy::policy::Audience;
 use crate::deploy::readiness::{self, Patience};
 use crate::deploy::report::ports;
@@ -88,14 +89,6 @@ pub(super) struct ScaleArgs {
     /// Don't deploy their dependencies
     #[arg(long)]
     no_deps: bool,
-}
-
-/// A deploy that has succeeded.
-pub(super) struct FinishedDeploy {
-    pub(super) api: Api,
-    pub(super) deployment: Deployment,
-    /// `None` if there was nothing to do.
-    pub(super) id: Option<DeployId>,
 }
 
 pub(super) async fn run(ui: &mut Ui<'_>, target: &Target<'_>, args: &UpArgs) -> Result<(), CliError> {

@@ -25,11 +25,11 @@ use self::losses::Losses;
 pub(crate) use self::removal::{RemoveArgs, remove};
 use self::removal::{routes_for_reminder, tell_removed};
 use crate::connection::ConnectionArgs;
-use crate::deploy::follow::interrupted;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::machines::membership::unanswered;
 use crate::ui::Ui;
+use crate::ui::signals::interrupted;
 
 /// Interval for checking which allocs are left. It is short because a person waits.
 const LOOK_EVERY: Duration = Duration::from_millis(500);

@@ -15,10 +15,10 @@ use super::losses::Losses;
 use super::{domains, find_all, joined};
 use crate::connection::ConnectionArgs;
 use crate::connection::invocation::Invocation;
-use crate::deploy::follow::interrupted;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::ui::Ui;
+use crate::ui::signals::interrupted;
 
 /// Remove a node from the cluster
 ///

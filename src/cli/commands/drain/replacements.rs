@@ -14,10 +14,10 @@ use mill_model::{NodeName, Workload};
 use tokio::time::{sleep, timeout};
 
 use super::LOOK_EVERY;
-use crate::deploy::follow::interrupted;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::ui::Ui;
+use crate::ui::signals::interrupted;
 
 /// Covers an image pull and a database's start. The drain itself has succeeded, so a slower service is only reported.
 const WAIT_MAX: Duration = Duration::from_secs(90);

@@ -10,9 +10,10 @@ use mill_model::ProjectName;
 
 use crate::connection::ConnectionArgs;
 use crate::connection::invocation::Invocation;
-use crate::error::{CliError, draw};
+use crate::error::CliError;
 use crate::exit::Exit;
 use crate::source::{SourceArgs, variables};
+use crate::ui::failure::draw;
 use crate::ui::{self, Ui, count};
 
 /// Variables with this prefix select the files and the project, which are needed to find the stored ones.

@@ -21,8 +21,9 @@ use crate::deploy::run_state::{self, RunOptions};
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::machines::selection::{self, SshArgs, Target};
-use crate::machines::{interruptible, join_names, wait};
+use crate::machines::{join_names, wait};
 use crate::storage::volumes::mirrors;
+use crate::ui::signals::interruptible;
 use crate::ui::{Ui, count, duration};
 
 /// A user who has pressed Ctrl-C waits for the resume.

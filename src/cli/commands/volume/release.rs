@@ -8,11 +8,11 @@ use tokio::time::{Instant, sleep};
 
 use crate::connection::ConnectionArgs;
 use crate::connection::invocation::Invocation;
-use crate::deploy::follow::interrupted;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::source::name_args::VolumeArg;
 use crate::storage::volumes::transfer::LOOK_EVERY;
+use crate::ui::signals::interrupted;
 use crate::ui::{Ui, duration};
 
 /// Detach a cloud volume now and attach it to another node

@@ -18,14 +18,14 @@ use mill_api::client::StreamEvent;
 use mill_api::deploys::Deploy;
 use mill_api::plan::Warning;
 use mill_api::progress::{Progress, Step};
-use mill_local::signal::{SignalKind, signal};
 use mill_model::Timestamp;
 use tokio::time::Instant;
 
 use self::board::{Board, Row};
-pub(crate) use self::draw::Live;
 use crate::error::CliError;
 use crate::exit::Exit;
+use crate::ui::live::Live;
+use crate::ui::signals::interrupted;
 use crate::ui::{Terminal, Ui, escape};
 
 /// Interval for redrawing the times of open rows. Tenths of a second are shown.
@@ -60,21 +60,6 @@ pub(crate) fn say_warnings(ui: &mut Ui<'_>, warnings: &[Warning]) -> Result<(), 
         }
     }
     Ok(())
-}
-
-/// Ends at Ctrl-C. Where signals can't be had, never.
-pub(crate) async fn interrupted() {
-    if tokio::signal::ctrl_c().await.is_err() {
-        std::future::pending::<()>().await;
-    }
-}
-
-/// Waits for SIGTERM, which `timeout` and CI runners send. SIGHUP gets no handler, because that would undo `nohup`.
-pub(crate) async fn terminated() {
-    match signal(SignalKind::terminate()) {
-        Ok(mut signal) => signal.recv().await,
-        Err(_) => std::future::pending().await,
-    };
 }
 
 /// Follows a deploy to its end, or until interrupted.

@@ -14,9 +14,9 @@ use tokio::time::{Instant, sleep_until};
 
 use super::LogOptions;
 use super::lines::{BegunLines, LineFormat};
-use crate::deploy::follow::interrupted;
 use crate::error::CliError;
 use crate::exit::Exit;
+use crate::ui::signals::interrupted;
 use crate::ui::{Ui, reader_gone};
 
 /// The log of a container that has exited is complete when no line has come for this long.

@@ -8,14 +8,13 @@ use mill_compose::BuildPolicy;
 use mill_local::builder::{Builder, CHOICE, RemoteBuild};
 use mill_model::image::{DEFAULT_TAG, REHEARSAL_TAG};
 use mill_model::pushed_image::CLUSTER_REGISTRY;
-use mill_model::{ImageRef, ProjectName, Workload};
+use mill_model::{ImageRef, Workload};
 
+use super::build_run::BuildRun;
 use super::copies::await_copies;
-use super::destination::Destination;
 use super::files::PendingFiles;
 use super::local_images::LocalImages;
 use super::order::{self, PlannedBuild};
-use super::push::Upload;
 use super::steps::Steps;
 use super::{local_build, node_build};
 use crate::connection::shell::Shell;
@@ -263,39 +262,6 @@ impl PendingBuilds {
             await_copies(run.ui, &mut run.steps, api, &image).await?;
         }
         Ok(())
-    }
-}
-
-/// The cluster and the output that the builds of one command share.
-pub(super) struct BuildRun<'a, 'ui> {
-    pub(super) ui: &'a mut Ui<'ui>,
-    pub(super) api: &'a Api,
-    pub(super) steps: Steps,
-    pub(super) project: ProjectName,
-    pub(super) platform: String,
-    /// True if all lines of a local builder are printed.
-    shows_output: bool,
-    tag: &'static str,
-}
-
-impl BuildRun<'_, '_> {
-    pub(super) fn show(&mut self, line: &str) {
-        if self.shows_output {
-            // The end of the step reports a closed output.
-            let _ = self.steps.say(self.ui, line);
-        } else {
-            self.steps.update(line);
-        }
-    }
-
-    pub(super) fn repository(&self, planned: &PlannedBuild) -> Workload {
-        Workload { project: self.project.clone(), name: planned.build.name.clone() }
-    }
-
-    /// Chooses the node for an image. The upload has no source until the build has ended.
-    pub(super) async fn upload(&self, planned: &PlannedBuild) -> Result<Upload<'static>, CliError> {
-        let to = Destination::choose(self.api, &self.api.images().await?, self.repository(planned));
-        Ok(Upload { to, tag: self.tag, source: None })
     }
 }
 

@@ -14,7 +14,7 @@ use mill_model::{AllocId, ImageRef, NodeName};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use super::build::BuildRun;
+use super::build_run::BuildRun;
 use super::steps::Steps;
 use crate::error::{Because, CliError};
 use crate::exit::Exit;

@@ -6,7 +6,7 @@ use mill_local::builder::{Build, BuildError, Builder};
 use mill_local::image::LocalImage;
 use mill_model::{Digest, ImageRef, Workload};
 
-use super::build::BuildRun;
+use super::build_run::BuildRun;
 use super::destination::Destination;
 use super::order::PlannedBuild;
 use crate::error::{Because, CliError};

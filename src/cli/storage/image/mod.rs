@@ -1,6 +1,7 @@
 //! Implements the `mill image` commands.
 
 mod build;
+mod build_run;
 mod builder_task;
 pub(crate) mod copies;
 pub(crate) mod destination;

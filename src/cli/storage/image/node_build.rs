@@ -9,7 +9,7 @@ use mill_model::image::DEFAULT_TAG;
 use mill_model::{BlobDescriptor, Digest, ImageRef, Workload};
 use serde::Deserialize;
 
-use super::build::BuildRun;
+use super::build_run::BuildRun;
 use super::builder_task::{BuilderTask, ScriptCall};
 use super::destination::Destination;
 use super::order::PlannedBuild;

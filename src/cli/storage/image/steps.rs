@@ -2,8 +2,8 @@
 
 use std::time::Instant;
 
-use crate::deploy::follow::Live;
 use crate::error::CliError;
+use crate::ui::live::Live;
 use crate::ui::{Ui, duration, printable};
 
 const COLUMNS: usize = 80;

@@ -1,7 +1,7 @@
 //! Backs volumes up, and lists and verifies their backups, for `mill volume` and `mill backup`.
 
 use clap::Args;
-use mill_api::backups::{BackupPhase, BackupStatus, LIST, REQUEST, RunningBackup, StoredBackup};
+use mill_api::backups::{BackupStatus, LIST, REQUEST, StoredBackup};
 use mill_api::transfers::{BEGIN, TransferKind, TransferRequest};
 use mill_api::{Api, ClientError, Code, volumes};
 use mill_model::VolumeId;
@@ -11,10 +11,11 @@ use tokio::time::{Instant, sleep};
 use super::transfer::{LOOK_EVERY, PROGRESS_EVERY, follow, request};
 use crate::connection::ConnectionArgs;
 use crate::connection::invocation::Invocation;
-use crate::deploy::follow::interrupted;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::source::name_args::VolumeArg;
+use crate::ui::render::volumes::backup_progress;
+use crate::ui::signals::interrupted;
 use crate::ui::{Align, Table, Terminal, Ui, age, duration};
 
 pub(crate) async fn back_up(ui: &mut Ui<'_>, api: &Api, id: &VolumeId) -> Result<(), CliError> {
@@ -40,7 +41,7 @@ pub(crate) async fn save(
                 Ok(status) if !status.requested => return Ok::<_, CliError>(status),
                 Ok(status) if said_at.elapsed() >= PROGRESS_EVERY => {
                     let waiting = || "waiting for another backup of the project".to_owned();
-                    ui.say(&format!("{id}: {}", status.running.map_or_else(waiting, progress)))?;
+                    ui.say(&format!("{id}: {}", status.running.map_or_else(waiting, backup_progress)))?;
                     said_at = Instant::now();
                 }
                 Err(error) if !error.is_transient() => return Err(error.into()),
@@ -77,17 +78,6 @@ pub(crate) async fn save(
         }
     }
     Ok((status, others))
-}
-
-pub(crate) fn progress(running: RunningBackup) -> String {
-    match running.phase {
-        BackupPhase::Connecting => "connecting".to_owned(),
-        BackupPhase::Command => "running `before`".to_owned(),
-        BackupPhase::Queued => "queued".to_owned(),
-        BackupPhase::Copying => "copying".to_owned(),
-        BackupPhase::Uploading => format!("uploading ({})", space(running.bytes.0)),
-        BackupPhase::Finishing => "saved; now saving the cluster's state and images".to_owned(),
-    }
 }
 
 /// Lists the store, and shows the progress of a first listing.

@@ -8,10 +8,10 @@ use mill_api::transfers::Transfer;
 use mill_api::volumes::Volume;
 use tokio::time::{Instant, sleep};
 
-use crate::deploy::follow::interrupted;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::ui::Ui;
+use crate::ui::signals::interrupted;
 
 /// The wait ends if a mirror reports neither progress nor a problem for this long. Progress comes in tenths of its size.
 pub(crate) const STALLED_AFTER: Duration = Duration::from_secs(15 * 60);

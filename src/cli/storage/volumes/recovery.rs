@@ -29,8 +29,7 @@ pub(crate) async fn explain_undo(
     id: &VolumeId,
     done: &Transfer,
 ) -> Result<(), CliError> {
-    if !super::transfer::is_resize(done) && !matches!(done.kind, TransferKind::Import | TransferKind::Restore)
-    {
+    if !is_resize(done) && !matches!(done.kind, TransferKind::Import | TransferKind::Restore) {
         return Ok(());
     }
     let all = api.call(REPLACED, id, &()).await.unwrap_or_default();
@@ -69,6 +68,11 @@ fn unused_warning(filled: &Volume, all: &[Volume]) -> Option<String> {
         filled.id(),
         other.id()
     ))
+}
+
+/// Returns true for a move within a node, which only changes a volume's size.
+pub(super) fn is_resize(transfer: &Transfer) -> bool {
+    transfer.from.as_ref() == Some(&transfer.to)
 }
 
 #[cfg(test)]

@@ -12,9 +12,10 @@ use mill_model::text::space;
 use tokio::time::{Instant, sleep};
 
 use super::mirrors;
-use crate::deploy::follow::interrupted;
+use super::recovery::{explain_undo, is_resize, warn_if_unused};
 use crate::error::CliError;
 use crate::exit::Exit;
+use crate::ui::signals::interrupted;
 use crate::ui::{Ui, duration};
 
 /// Interval for looking at the cluster. It is short because a person waits.
@@ -48,7 +49,7 @@ pub(crate) async fn finish(
     begun: Transfer,
 ) -> Result<(), CliError> {
     let done = follow(ui, api, id, begun).await?;
-    super::recovery::warn_if_unused(ui, api, &done).await?;
+    warn_if_unused(ui, api, &done).await?;
     ui.answer(&done, |done, _| {
         let gap = done
             .gap_ms
@@ -84,7 +85,7 @@ pub(crate) async fn follow(
         // This comes before the wait for the services, which may never become healthy with the new data.
         if transfer.state == TransferState::Done && !was_done {
             was_done = true;
-            super::recovery::explain_undo(ui, api, id, &transfer).await?;
+            explain_undo(ui, api, id, &transfer).await?;
             mirrors::wait_with_services(ui, api, &transfer).await?;
         }
         let stage = match transfer.state {
@@ -160,11 +161,6 @@ pub(crate) fn failure(transfer: &Transfer) -> CliError {
     CliError::new(Exit::Failed, format!("{} {what}", names(transfer)))
         .because(transfer.reason.as_deref().unwrap_or("it was cancelled"))
         .hint(hint)
-}
-
-/// Returns true for a move within a node, which only changes a volume's size.
-pub(super) fn is_resize(transfer: &Transfer) -> bool {
-    transfer.from.as_ref() == Some(&transfer.to)
 }
 
 pub(crate) fn names(transfer: &Transfer) -> String {

@@ -5,9 +5,9 @@ use mill_api::transfers::{CANCEL, UPLOAD, UploadQuery};
 use mill_local::tree::archive;
 use mill_model::VolumeId;
 
-use crate::deploy::follow::interrupted;
 use crate::error::CliError;
 use crate::exit::Exit;
+use crate::ui::signals::interrupted;
 
 /// Sends the files of an import that has begun. Cancels the import if that fails.
 pub(crate) async fn upload(

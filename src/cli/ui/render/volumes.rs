@@ -1,12 +1,12 @@
 //! Prints the table of volumes, with their backups and second copies.
 
+use mill_api::backups::{BackupPhase, RunningBackup};
 use mill_api::mirrors::MirrorStatus;
 use mill_api::standbys::StandbyStatus;
 use mill_api::volumes::Volume;
 use mill_model::limits::VOLUME_NEARLY_FULL_PERCENT;
 use mill_model::text::space;
 
-use crate::storage::volumes;
 use crate::ui::{Align, Colour, Table, Terminal, age};
 
 pub(crate) fn list(all: &[Volume], terminal: &Terminal) -> String {
@@ -60,7 +60,7 @@ pub(crate) fn list(all: &[Volume], terminal: &Terminal) -> String {
         }
         let backup = volume.backup.clone().unwrap_or_default();
         match (backup.running, backup.last_at) {
-            (Some(running), _) => row.cell(volumes::backups::progress(running)),
+            (Some(running), _) => row.cell(backup_progress(running)),
             _ if backup.failure.is_some() && !backup.cancelled => row.painted(Colour::Red, "failed"),
             (None, Some(at)) => row.cell(age(at, terminal.now)),
             (None, None) => row.cell("-"),
@@ -109,6 +109,17 @@ fn mirror_cell(row: &mut Table, mirror: Option<&MirrorStatus>) {
         row.painted(Colour::Red, text);
     } else {
         row.cell(text);
+    }
+}
+
+pub(crate) fn backup_progress(running: RunningBackup) -> String {
+    match running.phase {
+        BackupPhase::Connecting => "connecting".to_owned(),
+        BackupPhase::Command => "running `before`".to_owned(),
+        BackupPhase::Queued => "queued".to_owned(),
+        BackupPhase::Copying => "copying".to_owned(),
+        BackupPhase::Uploading => format!("uploading ({})", space(running.bytes.0)),
+        BackupPhase::Finishing => "saved; now saving the cluster's state and images".to_owned(),
     }
 }
 

@@ -1,11 +1,10 @@
-//! Uploads the current contents of the files that a service mounts from its Compose project, for a restart.
+//! Restarts services, with the current contents of the files that they mount from their Compose project.
 
-use mill_api::Api;
-use mill_api::deploys::DeployRequest;
+use mill_api::deploys::{DeployRequest, RELOAD};
+use mill_api::{Api, ClientError};
 use mill_compose::SecretOrigin;
-use mill_model::Workload;
+use mill_model::{RunAction, Workload};
 
-use super::UpOptions;
 use super::facts::Facts;
 use super::finding::FindingKind;
 use super::intent::{Goal, Intent};
@@ -13,10 +12,13 @@ use super::plan::Plan;
 use super::planner::Planner;
 use super::policy::Audience;
 use super::review::{self, Review};
+use super::run_state::{Batch, RunOptions, in_sequence};
+use super::{UpOptions, follow};
 use crate::connection::invocation::Invocation;
 use crate::error::CliError;
 use crate::source::{ComposeFiles, Deployment, FileArgs, Format};
 use crate::storage::image::BuildArgs;
+use crate::ui;
 use crate::ui::Ui;
 
 /// The source of the local files that a service mounts.
@@ -28,8 +30,45 @@ enum MountedFiles {
     FromElsewhere,
 }
 
+/// A service that mounts some of `files` gets their current contents, in a deploy of its own.
+pub(crate) async fn run(
+    ui: &mut Ui<'_>,
+    invocation: &Invocation,
+    files: Option<&ComposeFiles>,
+    options: &RunOptions,
+) -> Result<(), CliError> {
+    let api = &invocation.api()?;
+    let mut batch = Batch { action: RunAction::Restart, services: vec![], options, detach: false };
+    let mut services = options.startable().peekable();
+    while let Some(service) = services.next() {
+        let workload = &service.workload;
+        ui::target_line::announce(ui, Some(&workload.project))?;
+        let Some(request) = Box::pin(prepare(ui, invocation, files.cloned(), workload)).await? else {
+            batch.services.push(service);
+            continue;
+        };
+
+        // Its dependencies come first.
+        batch.run(ui, api).await.map_err(in_sequence(false))?;
+        batch.services.clear();
+        match api.call(RELOAD, workload, &DeployRequest { grace: options.grace, ..request }).await {
+            Err(ClientError::Refused(error)) => {
+                warn(ui, workload, &error.message)?;
+                batch.services.push(service);
+            }
+            result => {
+                let is_last = services.peek().is_none();
+                let followed = follow::begun(ui, api, &result?, options.detach && is_last).await;
+                followed.map_err(in_sequence(is_last))?;
+            }
+        }
+    }
+    Batch { detach: options.detach, ..batch }.run(ui, api).await?;
+    Ok(())
+}
+
 /// Returns the request that restarts the service with its files. `None` if it has none, or if they can't be uploaded; that causes a warning.
-pub(super) async fn prepare(
+async fn prepare(
     ui: &mut Ui<'_>,
     invocation: &Invocation,
     files: Option<ComposeFiles>,
@@ -79,7 +118,7 @@ pub(super) async fn prepare(
     Ok(None)
 }
 
-pub(super) fn warn(ui: &mut Ui<'_>, service: &Workload, reason: &str) -> Result<(), CliError> {
+fn warn(ui: &mut Ui<'_>, service: &Workload, reason: &str) -> Result<(), CliError> {
     ui.say(&format!("warning: {service} restarts without any edits of its mounted files: {reason}; run `mill up` to deploy them"))
 }
 
