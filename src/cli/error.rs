@@ -7,6 +7,8 @@ use mill_api::Code;
 use mill_api::client::ClientError;
 use mill_compose::{Findings, Texts};
 use mill_config::Diagnostics;
+use mill_local::image::LocalFilesError;
+use mill_project::ProjectError;
 use serde::Serialize;
 
 use crate::exit::Exit;
@@ -163,6 +165,64 @@ impl From<ClientError> for CliError {
                 Some(source) => cli.source(source),
                 None => cli,
             },
+        }
+    }
+}
+
+impl From<ProjectError> for CliError {
+    fn from(error: ProjectError) -> Self {
+        let message = error.to_string();
+        let with = |exit| Self::new(exit, &message);
+        match error {
+            ProjectError::Api(error) => error.into(),
+            ProjectError::InvalidConfig { source, findings } => Self::from(source).findings(*findings),
+            ProjectError::NameCollision { other, project, directory, .. } => with(Exit::Refused)
+                .because(format!("both are called `{project}` in Mill, and `{other}` was deployed from {directory}"))
+                .hint(format!("choose another name, or write `name: {other}` if it is the same project")),
+
+            ProjectError::RunActionsUnsupported => with(Exit::Refused).hint("run `mill upgrade`"),
+            ProjectError::NetworkOwnerDown { owner, .. } => with(Exit::Failed)
+                .because(format!("it uses the network of {owner}, which isn't running"))
+                .hint(format!("start it with `mill compose up -d {owner}`")),
+
+            ProjectError::NotBuilt { .. } => with(Exit::Refused).hint("remove `--no-build`"),
+            ProjectError::NoImage { .. } => with(Exit::Refused)
+                .because("it must not be pulled, and neither this machine nor the cluster has it")
+                .hint("build it, or pass `--pull always`"),
+            ProjectError::UnknownImageOrigin { source, .. } => Self::from(source).context(message).hint(
+                "try again; or choose this machine's image with `pull_policy: never`, or the registry's with `pull_policy: always`",
+            ),
+
+            ProjectError::Files { source: source @ LocalFilesError::Changed, .. } => with(Exit::Failed)
+                .source(&source)
+                .hint("run the command again when the files aren't changing; nothing was deployed"),
+            ProjectError::Files { source, .. } => with(Exit::Failed)
+                .source(&source)
+                .hint("fix that, or mount only the files that the service needs; nothing was deployed"),
+            ProjectError::TooManyUncommittedFiles => {
+                with(Exit::Refused).hint("commit them, or give their mount `x-mill: {kind: host}`")
+            }
+            ProjectError::Digest(error) => error.into(),
+            ProjectError::Encode(error) => error.into(),
+
+            ProjectError::MissingExternalVolume { name, id, .. } => with(Exit::Refused)
+                .because("Mill uses neither Docker's volumes nor those of other projects")
+                .hint(format!(
+                    "create it with `mill volume create {id}`, or copy Docker's with `mill volume import {id} --docker {name}`"
+                )),
+            ProjectError::MoveNeedsAdmin => with(Exit::Refused)
+                .because("it reads a directory of the node")
+                .hint("have an admin run this deploy; nothing was changed"),
+            ProjectError::DataForProduction => {
+                with(Exit::Usage).hint("add `--env NAME`; `mill volume restore` restores production")
+            }
+            ProjectError::UnknownEnvironment { .. } => with(Exit::Usage).hint("`mill env list` shows them"),
+            ProjectError::NoBackup { original, .. } => {
+                with(Exit::Refused).hint(format!("run `mill backup now -p {original}`; nothing was deployed"))
+            }
+            ProjectError::ReachableBeforeCleaning { task, .. } => with(Exit::Usage).hint(format!(
+                "close its ports, or remove it from the `depends_on` of `{task}`; don't use `--no-deps`"
+            )),
         }
     }
 }

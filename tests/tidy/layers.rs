@@ -25,6 +25,7 @@ const ROWS: &[&[&str]] = &[
     &["mill-drivers-network", "mill-drivers-telemetry", "mill-drivers-volumes"],
     &["mill-drivers-runtime"],
     &["mill-drivers"],
+    &["mill-project"],
     &["mill-cli", "mill-edge", "mill-store", "mill-views", "mill-actors-kit"],
     &["mill-actors", "mill-sim", "mill-drivers-machine"],
     &["mill-actors-http"],

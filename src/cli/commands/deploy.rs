@@ -5,13 +5,12 @@ use std::time::Duration;
 use clap::Args;
 use mill_api::Api;
 use mill_model::DeployId;
+use mill_project::Goal;
 
 use crate::connection::ConnectionArgs;
 use crate::connection::invocation::Invocation;
 use crate::deploy::apply::BegunDeploy;
-use crate::deploy::intent::{Goal, Intent};
-use crate::deploy::planner::Planner;
-use crate::deploy::policy::Audience;
+use crate::deploy::planner::{DeployCommand, Planner};
 use crate::deploy::readiness::{self, Patience};
 use crate::deploy::report::{addresses, dns_records};
 use crate::deploy::{UpOptions, follow};
@@ -85,16 +84,16 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &DeployA
     let options = UpOptions::of(vec![], None, args.build);
     let goal = Goal::Deploy { replace: args.replace };
     let planner = Planner {
-        intent: Intent { invocation, goal, audience: Audience::of(ui, args.yes), options: &options },
+        command: DeployCommand { invocation, goal, audience: ui.audience(args.yes), options: &options },
         file: &args.file,
         format: args.file.source.format(invocation)?,
         watch: args.watch,
     };
-    let deployment = planner.read().await?;
-    ui::target_line::announce(ui, Some(&deployment.spec.name))?;
-    deployment.draw_warnings(ui)?;
+    let draft = planner.read().await?;
+    ui::target_line::announce(ui, Some(&draft.deployment.spec.name))?;
+    ui.draw_warnings(&draft.deployment.warnings)?;
     let api = invocation.api()?;
-    let BegunDeploy { deployment, deploy, .. } = planner.deploy(ui, &api, deployment).await?;
+    let BegunDeploy { deployment, deploy, .. } = planner.deploy(ui, &api, draft).await?;
     follow::begun(ui, &api, &deploy, args.detach).await?;
     let started =
         readiness::services_of(&deployment.spec, |it| it.container.follows_docker() && !args.detach);

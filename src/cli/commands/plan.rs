@@ -1,13 +1,12 @@
 //! Implements the `mill plan` command.
 
 use clap::Args;
+use mill_project::Goal;
 
 use crate::connection::ConnectionArgs;
 use crate::connection::invocation::Invocation;
-use crate::deploy::UpOptions;
-use crate::deploy::intent::{Goal, Intent};
-use crate::deploy::planner::Planner;
-use crate::deploy::policy::Audience;
+use crate::deploy::planner::{DeployCommand, Planner};
+use crate::deploy::{UpOptions, dry_run};
 use crate::error::CliError;
 use crate::source::FileArgs;
 use crate::ui::Ui;
@@ -28,13 +27,18 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &PlanArg
     args.file.note_choice(ui, invocation)?;
     let options = UpOptions::default();
     let planner = Planner {
-        intent: Intent { invocation, goal: Goal::Up, audience: Audience::of(ui, false), options: &options },
+        command: DeployCommand {
+            invocation,
+            goal: Goal::Up,
+            audience: ui.audience(false),
+            options: &options,
+        },
         file: &args.file,
         format: args.file.source.format(invocation)?,
         watch: None,
     };
-    let mut deployment = planner.read().await?;
-    deployment.draw_warnings(ui)?;
-    deployment.require_state()?;
-    planner.plan(&invocation.api()?, deployment).await?.print(ui)
+    let draft = planner.read().await?;
+    ui.draw_warnings(&draft.deployment.warnings)?;
+    let deployment = draft.require_state()?;
+    dry_run::print(ui, planner.plan(&invocation.api()?, deployment).await?)
 }

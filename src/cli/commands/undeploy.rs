@@ -50,5 +50,5 @@ pub(crate) async fn run(
     ui.confirm(&format!("Stop and remove project {} with its {what}?", project.name), args.yes)?;
     let deploy = api.undeploy(&project.name).await?;
     follow::begun(ui, api, &deploy, args.detach).await?;
-    if args.detach { Ok(()) } else { crate::deploy::twin::release(ui, api, &project.name).await }
+    if args.detach { Ok(()) } else { crate::deploy::adoption::release(ui, api, &project.name).await }
 }

@@ -3,14 +3,13 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use mill_project::{Deployment, Goal};
 
 use crate::connection::ConnectionArgs;
 use crate::connection::invocation::Invocation;
 use crate::deploy::apply::BegunDeploy;
-use crate::deploy::intent::{Goal, Intent};
 use crate::deploy::known_warnings::KnownWarnings;
-use crate::deploy::planner::Planner;
-use crate::deploy::policy::Audience;
+use crate::deploy::planner::{DeployCommand, Planner};
 use crate::deploy::readiness::{self, Patience};
 use crate::deploy::report::addresses::Report;
 use crate::deploy::report::{self, addresses, dns_records, ports, reachability};
@@ -18,7 +17,7 @@ use crate::deploy::{UpOptions, follow, rehearsal};
 use crate::error::CliError;
 use crate::interactive::logs;
 use crate::machines::membership::connect;
-use crate::source::{Deployment, FileArgs};
+use crate::source::FileArgs;
 use crate::ui::{self, Ui, count};
 
 /// Lines of each replica that `--attach` begins with: enough for the start of a server.
@@ -74,23 +73,23 @@ struct ComposeFlags {
 pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &UpArgs) -> Result<(), CliError> {
     let begun = Instant::now();
     args.file.note_choice(ui, invocation)?;
-    let audience = Audience::of(ui, args.options.yes);
+    let audience = ui.audience(args.options.yes);
     let planner = Planner {
-        intent: Intent { invocation, goal: Goal::Up, audience, options: &args.options },
+        command: DeployCommand { invocation, goal: Goal::Up, audience, options: &args.options },
         file: &args.file,
         format: args.file.source.format(invocation)?,
         watch: args.watch,
     };
-    let deployment = planner.read().await?;
-    ui::target_line::announce(ui, Some(&deployment.spec.name))?;
-    ui.say(&heading(&deployment))?;
-    let known = KnownWarnings::of(invocation.shell(), &deployment);
+    let draft = planner.read().await?;
+    ui::target_line::announce(ui, Some(&draft.deployment.spec.name))?;
+    ui.say(&heading(&draft.deployment))?;
+    let known = KnownWarnings::of(invocation.shell(), &draft.deployment);
     known.say_new(ui)?;
     let api = connect(ui, invocation, args.options.yes).await?;
     if args.rehearse {
-        return Box::pin(rehearsal::run(ui, &api, &planner, deployment)).await;
+        return Box::pin(rehearsal::run(ui, &api, &planner, draft.require_state()?)).await;
     }
-    let BegunDeploy { deployment, deploy, is_first } = planner.deploy(ui, &api, deployment).await?;
+    let BegunDeploy { deployment, deploy, is_first } = planner.deploy(ui, &api, draft).await?;
     follow::begun(ui, &api, &deploy, false).await?;
     let timeout = args.options.timeout();
     let services = readiness::services_of(&deployment.spec, |_| true);

@@ -3,6 +3,9 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use mill_local::builder::CHOICE;
+use mill_project::images::local::ImageStores;
+
 /// The daemon's control socket: where the CLI of this machine's root finds it.
 pub const SOCKET: &str = "/run/mill/mill.sock";
 
@@ -30,6 +33,10 @@ impl Shell {
             is_root: mill_local::host::is_root(),
             node_socket: PathBuf::from(SOCKET),
         }
+    }
+
+    pub(crate) fn image_stores(&self) -> ImageStores {
+        ImageStores { path: self.variable("PATH"), builder: self.variable(CHOICE) }
     }
 
     /// Returns the value of a variable, unless it is empty. Windows ignores the case of names.

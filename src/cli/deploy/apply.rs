@@ -6,19 +6,19 @@ use mill_api::Api;
 use mill_api::deploys::Deploy;
 use mill_api::plan::Change;
 use mill_model::names::VolumeName;
-use mill_model::{VolumeId, WorkloadName};
+use mill_model::{RunAction, VolumeId, WorkloadName};
+use mill_project::cluster::deployed_spec;
+use mill_project::subjects::{exited, forecast};
+use mill_project::{Action, Audience, Deployment, Finding, FindingKind, Goal, Intent, Plan, Step};
 
 use super::down::Down;
-use super::finding::{Finding, FindingKind};
-use super::intent::{Goal, Intent};
-use super::plan::{Plan, Step};
-use super::policy::{Action, Audience};
 use super::review::{self, Review};
-use super::{changes, exited, forecast};
+use super::run_state::{Batch, RunOptions};
+use super::{changes, initial_data, move_data};
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::source::workload::deployed_spec;
-use crate::source::{Deployment, variables};
+use crate::source::{server_files, variables};
+use crate::storage::image::build::{self, Purpose};
 use crate::storage::volumes::{backups, seeds};
 use crate::ui::Ui;
 
@@ -30,43 +30,17 @@ pub(crate) struct BegunDeploy {
     pub(crate) is_first: bool,
 }
 
-impl Plan {
-    /// Fails unless the cluster and the user accept the plan.
-    pub(crate) fn submit_to(&mut self, ui: &mut Ui<'_>, review: &mut Review) -> Result<(), CliError> {
-        self.require_request(ui)?;
-        review.accept(ui, &self.findings)
-    }
-
-    /// Fails if the cluster has refused the request. A finding that stops every command explains that better.
-    pub(crate) fn require_request(&mut self, ui: &mut Ui<'_>) -> Result<(), CliError> {
-        let Some(rejection) = self.rejection.take() else { return Ok(()) };
-        self.require_no_refusal()?;
-        if rejection.refusal != Some(mill_api::Code::Outdated) {
-            let is_warning = |kind: FindingKind| kind.level().action(Audience::Consenting) == Action::Warn;
-            review::print(ui, self.findings.iter().filter(|finding| is_warning(finding.kind)))?;
-        }
-        Err(rejection)
-    }
-
-    /// Fails if a finding stops every user.
-    pub(crate) fn require_no_refusal(&self) -> Result<(), CliError> {
-        let mut refusals = self.findings.clone();
-        refusals.retain(|finding| finding.kind.level().action(Audience::Terminal) == Action::Refuse);
-        if refusals.is_empty() { Ok(()) } else { Err(review::refusal(&refusals, Action::Refuse)) }
-    }
-}
-
 /// Builds, backs up, runs the steps, and begins the deploy.
 pub(super) async fn deploy(
     ui: &mut Ui<'_>,
     api: &Api,
-    intent: &Intent<'_>,
+    intent: &Intent,
     plan: Plan,
     review: &mut Review,
 ) -> Result<BegunDeploy, CliError> {
     let Plan { mut deployment, builds, steps, findings, forecast, server_files, .. } = plan;
     let has_builds = !builds.is_empty();
-    builds.run(ui, api, &mut deployment).await?;
+    build::run(ui, api, builds, &mut deployment, Purpose::Deploy).await?;
 
     let is_confirmed = findings.iter().any(|finding| finding.kind == FindingKind::DataDetached);
     if has_builds && is_confirmed && intent.audience == Audience::Terminal {
@@ -78,7 +52,7 @@ pub(super) async fn deploy(
         && has_builds
     {
         // A build may have changed which containers are replaced.
-        own.apply(api, &mut deployment, intent.options).await?;
+        own.apply(api, &mut deployment, &intent.options).await?;
     }
     if let Some(preconditions) = &mut deployment.request.preconditions {
         preconditions.keeps_data = !is_confirmed && intent.audience != Audience::Consenting;
@@ -89,11 +63,11 @@ pub(super) async fn deploy(
     }
     run_steps(ui, api, &deployment, &steps).await?;
     if let Some(Step::MoveData(moves)) = steps.last() {
-        Box::pin(moves.switch(ui, api, &mut deployment)).await?;
+        Box::pin(move_data::switch(ui, api, moves, &mut deployment)).await?;
     }
     let mut deploy = api.deploy(&deployment.request).await.map_err(|error| deployment.refused(error))?;
     if let Some(files) = server_files {
-        files.save(api, &deployment.spec.name).await?;
+        server_files::save(api, &deployment.spec.name, &files).await?;
     }
     deployment.locate_warnings(&mut deploy.warnings);
     if !ui.json {
@@ -117,14 +91,14 @@ pub(crate) async fn run_steps(
 ) -> Result<(), CliError> {
     for step in steps {
         match step {
-            Step::RestoreBackups(data) => data.restore(ui, api, deployment).await?,
+            Step::RestoreBackups(data) => initial_data::restore(ui, api, data, deployment).await?,
             Step::CopyLocalData(all) => seeds::seed(ui, api, &deployment.forecast(api).await?, all).await?,
-            Step::MoveData(moves) => Box::pin(moves.run(ui, api, &deployment.spec.name)).await?,
+            Step::MoveData(moves) => Box::pin(move_data::run(ui, api, moves, &deployment.spec.name)).await?,
             Step::CreateDirectories(paths) => paths.iter().try_for_each(|path| create_directory(path))?,
             Step::DeleteAnonymousVolumes(volumes) => {
                 delete_anonymous_volumes(ui, api, deployment, volumes).await?;
             }
-            Step::RestartExited(names) => exited::restart(ui, api, deployment, names).await?,
+            Step::RestartExited(names) => restart_exited(ui, api, deployment, names).await?,
             Step::StoreVariables(new) => variables::add(api, &deployment.spec.name, new).await?,
         }
     }
@@ -193,4 +167,24 @@ async fn delete_anonymous_volumes(
         grace: deployment.request.grace,
     };
     down.run(ui, api).await
+}
+
+/// Restarts these services, except those that the deploy replaces anyway.
+async fn restart_exited(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    deployment: &Deployment,
+    names: &[WorkloadName],
+) -> Result<(), CliError> {
+    let forecast = deployment.forecast(api).await?;
+    let all = api.services().await?;
+    let find = |name: &WorkloadName| {
+        all.iter().find(|it| it.workload.project == deployment.spec.name && it.workload.name == *name)
+    };
+    let services =
+        names.iter().filter(|name| exited::is_unchanged(&forecast, name)).filter_map(find).collect();
+
+    let options = RunOptions::default();
+    Batch { action: RunAction::Restart, services, options: &options, detach: false }.run(ui, api).await?;
+    Ok(())
 }

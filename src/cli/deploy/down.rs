@@ -10,8 +10,8 @@ use mill_api::volumes::Volume;
 use mill_model::route::ANY_HOST;
 use mill_model::{ProjectName, VolumeId, WorkloadName};
 
+use super::follow;
 use super::stop_hooks::StopHooks;
-use super::{follow, twin};
 use crate::connection::invocation::Invocation;
 use crate::error::CliError;
 use crate::storage::volumes::recovery::explain_recovery;
@@ -114,7 +114,7 @@ impl<'a> Down<'a> {
             }
         };
         follow::begun(ui, api, &deploy, false).await?;
-        twin::release(ui, api, project).await
+        crate::deploy::adoption::release(ui, api, project).await
     }
 }
 

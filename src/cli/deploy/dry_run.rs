@@ -2,14 +2,12 @@
 
 use mill_compose::{LocalMount, MountKind};
 use mill_model::names::VolumeName;
+use mill_project::subjects::mounts;
+use mill_project::{Action, Audience, Deployment, Finding, Plan, Step};
 
-use super::finding::Finding;
-use super::plan::{Plan, Step};
-use super::policy::{Action, Audience};
-use super::{follow, mounts, review};
+use super::{follow, review};
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::source::Deployment;
 use crate::ui::{Ui, escape, render};
 
 const KEEPS_MAPPED_MODE: &str = "this project stays in mapped mode; to give its containers their own network, as Docker does, \
@@ -18,53 +16,50 @@ const KEEPS_MAPPED_MODE: &str = "this project stays in mapped mode; to give its 
 const KEEPS_STRICT_LIFECYCLE: &str = "deployed services keep the strict lifecycle, and are restarted when their checks fail; \
     for Docker's behaviour, add `x-mill: {lifecycle: docker}` at the top of the file";
 
-impl Plan {
-    /// Prints the plan, and fails if it would be refused.
-    pub(crate) fn print(mut self, ui: &mut Ui<'_>) -> Result<(), CliError> {
-        self.require_request(ui)?;
-        // A parser expects one document.
-        if ui.json {
-            self.require_no_refusal()?;
-        }
-        let action = |finding: &Finding, audience| finding.kind.level().action(audience);
-        let own = || {
-            let printable =
-                self.findings.iter().filter(|it| action(it, Audience::Terminal) != Action::Refuse);
-            printable.filter(|finding| !finding.is_from_cluster)
-        };
-        review::print(ui, own())?;
-
-        let Some(mut forecast) = self.forecast.clone() else { return self.require_no_refusal() };
-        follow::say_warnings(
-            ui,
-            &forecast.warnings.iter().filter(|it| !self.has_drawn(it)).cloned().collect::<Vec<_>>(),
-        )?;
-        forecast.warnings.extend(
-            own().filter(|it| action(it, Audience::Terminal) >= Action::Warn).map(Finding::to_warning),
-        );
-        ui.answer_with_hints(&forecast, render::plan::render)?;
-        print_steps(ui, &forecast.back_up_first, &self.steps)?;
-        explain_defaults(ui, &self.deployment)?;
-
-        self.require_no_refusal()?;
-        if self.findings.iter().any(|finding| action(finding, Audience::Script) == Action::RequireYes) {
-            ui.say("this deploy needs confirmation: on a terminal, or with `--yes`")?;
-        }
-        if !forecast.is_refused() {
-            return Ok(());
-        }
-        // The document has the reasons.
-        if ui.json {
-            return Err(CliError::new(Exit::Refused, ""));
-        }
-        Err(CliError::new(Exit::Refused, format!("{} can't be deployed right now", forecast.project))
-            .because("some replicas can't be scheduled, as shown above")
-            .hint("change the file or add capacity; nothing was changed"))
+/// Prints the plan, and fails if it would be refused.
+pub(crate) fn print(ui: &mut Ui<'_>, mut plan: Plan) -> Result<(), CliError> {
+    review::require_request(ui, &mut plan)?;
+    // A parser expects one document.
+    if ui.json {
+        review::require_no_refusal(&plan)?;
     }
+    let action = |finding: &Finding, audience| finding.kind.level().action(audience);
+    let own = || {
+        let printable = plan.findings.iter().filter(|it| action(it, Audience::Terminal) != Action::Refuse);
+        printable.filter(|finding| !finding.is_from_cluster)
+    };
+    review::print(ui, own())?;
 
-    fn has_drawn(&self, warning: &mill_api::plan::Warning) -> bool {
-        warning.diagnostic.as_ref().is_some_and(|it| self.deployment.warnings.diagnostics.list.contains(it))
+    let Some(mut forecast) = plan.forecast.clone() else { return review::require_no_refusal(&plan) };
+    follow::say_warnings(
+        ui,
+        &forecast.warnings.iter().filter(|it| !has_drawn(&plan, it)).cloned().collect::<Vec<_>>(),
+    )?;
+    forecast
+        .warnings
+        .extend(own().filter(|it| action(it, Audience::Terminal) >= Action::Warn).map(Finding::to_warning));
+    ui.answer_with_hints(&forecast, render::plan::render)?;
+    print_steps(ui, &forecast.back_up_first, &plan.steps)?;
+    explain_defaults(ui, &plan.deployment)?;
+
+    review::require_no_refusal(&plan)?;
+    if plan.findings.iter().any(|finding| action(finding, Audience::Script) == Action::RequireYes) {
+        ui.say("this deploy needs confirmation: on a terminal, or with `--yes`")?;
     }
+    if !forecast.is_refused() {
+        return Ok(());
+    }
+    // The document has the reasons.
+    if ui.json {
+        return Err(CliError::new(Exit::Refused, ""));
+    }
+    Err(CliError::new(Exit::Refused, format!("{} can't be deployed right now", forecast.project))
+        .because("some replicas can't be scheduled, as shown above")
+        .hint("change the file or add capacity; nothing was changed"))
+}
+
+fn has_drawn(plan: &Plan, warning: &mill_api::plan::Warning) -> bool {
+    warning.diagnostic.as_ref().is_some_and(|it| plan.deployment.warnings.diagnostics.list.contains(it))
 }
 
 fn print_steps(ui: &mut Ui<'_>, backups: &[VolumeName], steps: &[Step]) -> Result<(), CliError> {

@@ -9,10 +9,10 @@ use std::path::PathBuf;
 
 use mill_config::Diagnostic;
 use mill_local::host::HOME_VARIABLE;
+use mill_project::Deployment;
 
 use crate::connection::shell::Shell;
 use crate::error::CliError;
-use crate::source::Deployment;
 use crate::ui::{Colour, Terminal, Ui};
 
 const COLUMNS: usize = 80;

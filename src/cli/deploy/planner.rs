@@ -8,42 +8,64 @@ use mill_api::{Api, ClientError, Code};
 use mill_compose::is_pulling;
 use mill_model::WorkloadName;
 use mill_model::limits::DEPLOYS_WAITING_MAX;
+use mill_project::{Audience, Deployment, Facts, Goal, Intent, Plan};
 
-use super::apply;
 use super::apply::BegunDeploy;
-use super::facts::Facts;
-use super::intent::{Goal, Intent};
-use super::plan::Plan;
-use super::policy::Audience;
 use super::review::Review;
+use super::{UpOptions, apply};
+use crate::connection::invocation::Invocation;
 use crate::error::CliError;
-use crate::source::{Deployment, FileArgs, Format};
+use crate::source::{Draft, FileArgs, Format};
 use crate::ui::Ui;
 
 /// Plans for one deploy. Of the clients that deploy at once one wins each round, so this many fill the project's queue.
 const PLANS_MAX: usize = DEPLOYS_WAITING_MAX + 2;
 
+/// A command that plans, with its options.
+#[derive(Clone, Copy)]
+pub(crate) struct DeployCommand<'a> {
+    pub(crate) invocation: &'a Invocation,
+    pub(crate) goal: Goal,
+    pub(crate) audience: Audience,
+    pub(crate) options: &'a UpOptions,
+}
+
 pub(crate) struct Planner<'a> {
-    pub(crate) intent: Intent<'a>,
+    pub(crate) command: DeployCommand<'a>,
     pub(crate) file: &'a FileArgs,
     pub(crate) format: Format,
     pub(crate) watch: Option<Duration>,
 }
 
+impl DeployCommand<'_> {
+    pub(crate) fn intent(&self) -> Intent {
+        Intent {
+            goal: self.goal,
+            audience: self.audience,
+            options: self.options.for_plan(),
+            is_on_node: self.invocation.connection().is_on_node(),
+            environments: self.invocation.environments().clone(),
+            image_stores: self.invocation.shell().image_stores(),
+        }
+    }
+}
+
 impl Planner<'_> {
     /// Converts the files for the project's present state.
-    pub(crate) async fn read(&self) -> Result<Deployment, CliError> {
+    pub(crate) async fn read(&self) -> Result<Draft, CliError> {
         self.read_building(BTreeSet::new()).await
     }
 
     pub(crate) async fn plan(&self, api: &Api, mut deployment: Deployment) -> Result<Plan, CliError> {
-        deployment.require_state()?;
         let unpullable = unpullable(api, &deployment).await;
         if !unpullable.is_empty() {
-            deployment = self.read_building(unpullable.clone()).await?;
+            deployment = self.read_building(unpullable.clone()).await?.require_state()?;
         }
-        let facts = Box::pin(Facts::gather(&self.intent, api, deployment)).await?;
-        Plan::new(Facts { unpullable, ..facts }, &self.intent)
+
+        let intent = self.command.intent();
+        let mut facts = Box::pin(Facts::gather(&intent, api, deployment)).await?;
+        facts.unpullable = unpullable;
+        Ok(Plan::new(facts, &intent)?)
     }
 
     /// Plans, asks, and begins the deploy.
@@ -51,10 +73,10 @@ impl Planner<'_> {
         &self,
         ui: &mut Ui<'_>,
         api: &Api,
-        deployment: Deployment,
+        draft: Draft,
     ) -> Result<BegunDeploy, CliError> {
-        let mut review = Review::new(self.intent.audience, "Deploy anyway?");
-        self.deploy_after(ui, api, deployment, &mut review).await
+        let mut review = Review::new(self.command.audience, "Deploy anyway?");
+        self.deploy_after(ui, api, draft, &mut review).await
     }
 
     /// As [`Self::deploy`], for a user who has accepted some findings already.
@@ -62,15 +84,15 @@ impl Planner<'_> {
         &self,
         ui: &mut Ui<'_>,
         api: &Api,
-        mut deployment: Deployment,
+        mut draft: Draft,
         review: &mut Review,
     ) -> Result<BegunDeploy, CliError> {
         let mut plans = 1;
         loop {
             let attempt = async {
-                let mut plan = self.plan(api, deployment).await?;
-                plan.submit_to(ui, review)?;
-                Box::pin(apply::deploy(ui, api, &self.intent, plan, review)).await
+                let mut plan = self.plan(api, draft.require_state()?).await?;
+                review.accept_plan(ui, &mut plan)?;
+                Box::pin(apply::deploy(ui, api, &self.command.intent(), plan, review)).await
             };
             match Box::pin(attempt).await {
                 Err(error) if plans < PLANS_MAX && error.refusal == Some(Code::Outdated) => {
@@ -80,28 +102,31 @@ impl Planner<'_> {
                 Err(error)
                     if plans < PLANS_MAX
                         && error.refusal == Some(Code::DataAtRisk)
-                        && self.intent.audience == Audience::Terminal => {}
+                        && self.command.audience == Audience::Terminal => {}
                 result => return result,
             }
             plans += 1;
-            deployment = self.read().await?;
+            draft = self.read().await?;
         }
     }
 
-    async fn read_building(&self, unpullable: BTreeSet<WorkloadName>) -> Result<Deployment, CliError> {
-        let Intent { invocation, goal, options, .. } = self.intent;
+    async fn read_building(&self, unpullable: BTreeSet<WorkloadName>) -> Result<Draft, CliError> {
+        let DeployCommand { invocation, goal, options, .. } = self.command;
+        let intent = self.command.intent();
         let mut format = self.format.clone();
         options.change(&mut format)?;
         if let Format::Compose(files) = &mut format {
-            files.proposes_choices = self.intent.proposes_choices();
-            files.request.builds = self.intent.build_policy();
+            files.proposes_choices = intent.proposes_choices();
+            files.request.builds = intent.build_policy();
             files.request.unpullable = unpullable;
         }
-        let mut deployment = Box::pin(self.file.read_format(format, &options.services, invocation)).await?;
-        options.apply(&mut deployment, goal.follows_docker());
+
+        let mut draft = Box::pin(self.file.read_format(format, &options.services, invocation)).await?;
+        let deployment = &mut draft.deployment;
+        options.apply(deployment, goal.follows_docker());
         deployment.request.watch = self.watch;
         deployment.request.replace = goal == Goal::Deploy { replace: true };
-        Ok(deployment)
+        Ok(draft)
     }
 }
 

@@ -6,16 +6,15 @@ use mill_api::rehearsals::{BEGIN, END, EndRequest, GET, Rehearsal};
 use mill_api::{Api, ClientError, Code};
 use mill_model::ProjectSpec;
 use mill_model::text::{short_id, space};
+use mill_project::{Audience, Deployment, Plan, Step};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::follow;
-use super::plan::{Plan, Step};
 use super::planner::Planner;
-use super::policy::Audience;
 use super::readiness::{self, Patience};
+use super::{dry_run, follow, review};
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::source::Deployment;
+use crate::storage::image::build::{self, Purpose};
 use crate::ui::signals::{interrupted, terminated};
 use crate::ui::{Ui, duration};
 
@@ -37,25 +36,25 @@ pub(crate) async fn run(
     deployment: Deployment,
 ) -> Result<(), CliError> {
     let mut plan = planner.plan(api, deployment).await?;
-    plan.require_request(ui)?;
-    plan.require_no_refusal()?;
+    review::require_request(ui, &mut plan)?;
+    review::require_no_refusal(&plan)?;
     // The copy reserves nothing, so it may fit where the project doesn't.
     if plan.forecast.as_ref().is_some_and(mill_api::plan::Plan::is_refused) {
-        return plan.print(ui);
+        return dry_run::print(ui, plan);
     }
     let Plan { mut deployment, builds, steps, .. } = plan;
     if steps.iter().any(|step| matches!(step, Step::CopyLocalData(_))) {
         ui.say("note: a new volume starts empty in the copy, without the files that a deploy would upload")?;
     }
-    if planner.intent.invocation.connection().is_remote() {
+    if planner.command.invocation.connection().is_remote() {
         super::outdated_code::warn(ui, &deployment.spec)?;
     } else {
         super::outdated_code::check(ui, api, &deployment.spec).await?;
     }
-    builds.for_rehearsal().run(ui, api, &mut deployment).await?;
+    build::run(ui, api, builds, &mut deployment, Purpose::Rehearsal).await?;
     if let Some(preconditions) = &mut deployment.request.preconditions {
         // A copy that leaves the data behind would pass on empty volumes.
-        preconditions.keeps_data = planner.intent.audience != Audience::Consenting;
+        preconditions.keeps_data = planner.command.audience != Audience::Consenting;
         preconditions.revision = None;
     }
 
@@ -93,7 +92,7 @@ async fn begin(ui: &mut Ui<'_>, api: &Api, deployment: &Deployment) -> Result<Re
                 }
                 sleep(RETRY_INTERVAL).await;
             }
-            begun => return begun.map_err(|error| deployment.refused(error)),
+            begun => return begun.map_err(|error| deployment.refused(error).into()),
         }
     }
 }

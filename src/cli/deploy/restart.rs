@@ -4,20 +4,17 @@ use mill_api::deploys::{DeployRequest, RELOAD};
 use mill_api::{Api, ClientError};
 use mill_compose::SecretOrigin;
 use mill_model::{RunAction, Workload};
+use mill_project::{Audience, Deployment, Facts, FindingKind, Goal, Plan};
 
-use super::facts::Facts;
-use super::finding::FindingKind;
-use super::intent::{Goal, Intent};
-use super::plan::Plan;
-use super::planner::Planner;
-use super::policy::Audience;
+use super::planner::{DeployCommand, Planner};
 use super::review::{self, Review};
 use super::run_state::{Batch, RunOptions, in_sequence};
 use super::{UpOptions, follow};
 use crate::connection::invocation::Invocation;
 use crate::error::CliError;
-use crate::source::{ComposeFiles, Deployment, FileArgs, Format};
+use crate::source::{ComposeFiles, FileArgs, Format};
 use crate::storage::image::BuildArgs;
+use crate::storage::image::build::{self, Purpose};
 use crate::ui;
 use crate::ui::Ui;
 
@@ -77,15 +74,20 @@ async fn prepare(
     let Some((mut files, key)) = files.and_then(|files| find(files, service)) else { return Ok(None) };
     files.request.skips_dependencies = true;
     let options = UpOptions::of(vec![key], None, BuildArgs::default());
-    let intent =
-        Intent { invocation, goal: Goal::Restart, audience: Audience::of(ui, false), options: &options };
-    let planner =
-        Planner { intent, file: &FileArgs::default(), format: Format::Compose(Box::new(files)), watch: None };
+    let command =
+        DeployCommand { invocation, goal: Goal::Restart, audience: ui.audience(false), options: &options };
+    let planner = Planner {
+        command,
+        file: &FileArgs::default(),
+        format: Format::Compose(Box::new(files)),
+        watch: None,
+    };
     let api = invocation.api()?;
 
     let planned = async {
-        let mut deployment = planner.read().await?;
+        let mut deployment = planner.read().await?.require_state()?;
         let files = keep_mounted_files(&mut deployment, service);
+        let intent = command.intent();
         let plan = Plan::new(Box::pin(Facts::gather(&intent, &api, deployment)).await?, &intent)?;
         Ok::<_, CliError>((plan, files))
     };
@@ -95,7 +97,7 @@ async fn prepare(
             complaint.map_or_else(|| error.in_a_line(), |complaint| complaint.message.clone())
         }
         Ok((plan, files)) => {
-            plan.require_no_refusal()?;
+            review::require_no_refusal(&plan)?;
             if files == MountedFiles::FromElsewhere {
                 ui.say(&format!(
                     "{service} keeps its mounted files, which were deployed from another directory; `mill up` deploys those here"
@@ -108,7 +110,7 @@ async fn prepare(
                 )?;
                 return Ok(None);
             }
-            match Box::pin(upload(ui, &api, plan, intent.audience)).await {
+            match Box::pin(upload(ui, &api, plan, command.audience)).await {
                 Ok(request) => return Ok(Some(request)),
                 Err(error) => error.in_a_line(),
             }
@@ -128,8 +130,8 @@ async fn upload(
     mut plan: Plan,
     audience: Audience,
 ) -> Result<DeployRequest, CliError> {
-    plan.submit_to(ui, &mut Review::new(audience, "Upload these files?"))?;
-    plan.builds.run(ui, api, &mut plan.deployment).await?;
+    Review::new(audience, "Upload these files?").accept_plan(ui, &mut plan)?;
+    build::run(ui, api, plan.builds, &mut plan.deployment, Purpose::Deploy).await?;
     Ok(plan.deployment.request)
 }
 

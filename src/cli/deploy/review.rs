@@ -1,7 +1,8 @@
 //! Shows the findings of a plan, and asks its one question.
 
-use super::finding::Finding;
-use super::policy::{Action, Audience};
+use mill_api::Code;
+use mill_project::{Action, Audience, Finding, Level, Plan};
+
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::ui::{Ui, escape};
@@ -46,8 +47,42 @@ impl Review {
         Ok(())
     }
 
+    /// Fails unless the cluster and the user accept the plan.
+    pub(super) fn accept_plan(&mut self, ui: &mut Ui<'_>, plan: &mut Plan) -> Result<(), CliError> {
+        require_request(ui, plan)?;
+        self.accept(ui, &plan.findings)
+    }
+
     pub(super) fn has_shown(&self, message: &str) -> bool {
         self.accepted.iter().any(|finding| finding.message == message)
+    }
+}
+
+/// Fails if the cluster has refused the request. A finding that stops every command explains that better.
+pub(super) fn require_request(ui: &mut Ui<'_>, plan: &mut Plan) -> Result<(), CliError> {
+    let Some(rejection) = plan.rejection.take().map(CliError::from) else { return Ok(()) };
+    require_no_refusal(plan)?;
+
+    if rejection.refusal != Some(Code::Outdated) {
+        let is_warning =
+            |finding: &&Finding| finding.kind.level().action(Audience::Consenting) == Action::Warn;
+        print(ui, plan.findings.iter().filter(is_warning))?;
+    }
+    Err(rejection)
+}
+
+/// Fails if a finding stops every user.
+pub(super) fn require_no_refusal(plan: &Plan) -> Result<(), CliError> {
+    let mut refusals = plan.findings.clone();
+    refusals.retain(|finding| finding.kind.level().action(Audience::Terminal) == Action::Refuse);
+    if refusals.is_empty() { Ok(()) } else { Err(refusal(&refusals, Action::Refuse)) }
+}
+
+/// Returns the exit code of a command that a finding of this level stops.
+pub(crate) const fn exit_of(level: Level) -> Exit {
+    match level {
+        Level::Question => Exit::Usage,
+        _ => Exit::Refused,
     }
 }
 
@@ -80,7 +115,7 @@ pub(super) fn refusal(findings: &[Finding], action: Action) -> CliError {
     };
     let reasons =
         first.details.iter().cloned().chain(others.iter().map(|other| format!("also: {}", other.message)));
-    let error = reasons.fold(CliError::new(first.kind.level().exit(), &first.message), CliError::because);
+    let error = reasons.fold(CliError::new(exit_of(first.kind.level()), &first.message), CliError::because);
     let remedy = first.hint.as_ref().map(|hint| format!("{hint}. ")).unwrap_or_default();
     if action == Action::RequireYes {
         error
@@ -94,7 +129,7 @@ pub(super) fn refusal(findings: &[Finding], action: Action) -> CliError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::deploy::finding::FindingKind;
+    use mill_project::FindingKind;
 
     /// Returns the exit code and the number of questions.
     fn review(audience: Audience, typed: &str, rounds: &[&[FindingKind]]) -> (Exit, usize) {

@@ -5,10 +5,10 @@ use std::time::Duration;
 use mill_api::allocs::{Alloc, AllocQuery};
 use mill_api::{Api, ClientError, Code};
 use mill_model::{AllocId, Failure, Phase, ProjectName};
+use mill_project::cluster::deployed_spec;
 
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::source::workload::deployed_spec;
 use crate::ui::Ui;
 
 /// The containers that have a `pre_stop` hook, and run before a command stops them.

@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
-use clap::Args;
-use mill_api::names::in_mill;
+use clap::{Args, ValueEnum};
 use mill_model::WorkloadName;
+use mill_project::deployment::pull::{Pull, PullPolicy};
+use mill_project::{DeployOptions, Deployment};
 use serde_json::{Map, json};
 
 use super::grace::GraceOption;
 use crate::error::CliError;
-use crate::source::{ComposeChanges, Deployment, Format, Pull, PullPolicy, find_service, only_as_a_whole};
+use crate::source::{ComposeChanges, Format, find_service, only_as_a_whole};
 use crate::storage::image::BuildArgs;
 
 #[derive(Debug, Default, Args)]
@@ -20,7 +21,7 @@ pub(crate) struct UpOptions {
 
     /// Don't deploy the dependencies of the named services
     #[arg(long)]
-    pub(super) no_deps: bool,
+    no_deps: bool,
 
     /// Replace the containers even if nothing has changed. With SERVICE, only those of the named services
     #[arg(long)]
@@ -28,19 +29,19 @@ pub(crate) struct UpOptions {
 
     /// Policy for resolving image tags again
     #[arg(long, value_name = "POLICY")]
-    pub(crate) pull: Option<PullPolicy>,
+    pub(crate) pull: Option<PullOption>,
 
     /// Override a service's number of replicas: `--scale web=3`
     #[arg(long, value_name = "SERVICE=N", value_parser = parse_scale)]
     scale: Vec<(String, u32)>,
     /// Start staging or a preview from the latest backups of this environment. Existing volumes keep their data
     #[arg(long, value_name = "ENVIRONMENT", conflicts_with = "services")]
-    pub(super) data_from: Option<String>,
+    data_from: Option<String>,
 
     /// Copy each directory of a node into the new volume that is mounted in its place. Its services stop only for the last
     /// changes, and the directory isn't deleted
     #[arg(long)]
-    pub(super) move_data: bool,
+    move_data: bool,
 
     #[command(flatten)]
     grace: GraceOption,
@@ -60,6 +61,30 @@ pub(crate) struct UpOptions {
     pub(crate) yes: bool,
 }
 
+/// The values of `--pull`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum PullOption {
+    /// Resolve every tag again
+    Always,
+    /// Resolve only tags that are new to their service
+    Missing,
+    /// Use only the images that the project or this machine has
+    Never,
+    /// Follow each service's `pull_policy`
+    Policy,
+}
+
+impl From<PullOption> for PullPolicy {
+    fn from(option: PullOption) -> Self {
+        match option {
+            PullOption::Always => Self::Always,
+            PullOption::Missing => Self::Missing,
+            PullOption::Never => Self::Never,
+            PullOption::Policy => Self::Policy,
+        }
+    }
+}
+
 pub(crate) fn parse_scale(text: &str) -> Result<(String, u32), String> {
     let read =
         text.split_once('=').and_then(|(service, count)| Some((service.to_owned(), count.parse().ok()?)));
@@ -68,7 +93,7 @@ pub(crate) fn parse_scale(text: &str) -> Result<(String, u32), String> {
 
 impl UpOptions {
     /// Options that deploy these services with their dependencies.
-    pub(crate) fn of(services: Vec<String>, pull: Option<PullPolicy>, build: BuildArgs) -> Self {
+    pub(crate) fn of(services: Vec<String>, pull: Option<PullOption>, build: BuildArgs) -> Self {
         Self { services, pull, build, ..Self::default() }
     }
 
@@ -105,16 +130,25 @@ impl UpOptions {
 
     /// Puts the options that the cluster carries out into a request.
     pub(super) fn apply(&self, deployment: &mut Deployment, keeps_images: bool) {
-        deployment.choose_images(Pull { option: self.pull, keeps_by_default: keeps_images });
+        let options = self.for_plan();
+        deployment.choose_images(Pull { option: options.pull, keeps_by_default: keeps_images });
         deployment.request.grace = self.grace.get();
-        let is_named = |name: &WorkloadName| self.services.is_empty() || self.names(name);
+        let is_named = |name: &WorkloadName| self.services.is_empty() || options.names(name);
         let names = deployment.spec.workloads().map(|(name, ..)| name);
         deployment.request.recreate =
             names.filter(|name| self.force_recreate && is_named(name)).cloned().collect();
     }
 
-    pub(crate) fn names(&self, service: &WorkloadName) -> bool {
-        self.services.iter().any(|named| in_mill(named) == service.as_str())
+    /// Returns the options that a plan depends on.
+    pub(crate) fn for_plan(&self) -> DeployOptions {
+        DeployOptions {
+            services: self.services.clone(),
+            no_deps: self.no_deps,
+            pull: self.pull.map(PullPolicy::from),
+            build: self.build.into(),
+            data_from: self.data_from.clone(),
+            move_data: self.move_data,
+        }
     }
 
     pub(crate) fn timeout(&self) -> Option<Duration> {

@@ -12,13 +12,15 @@ use mill_compose::{
     Conversion, ConvertOptions, EnvironmentKind, Files as _, Findings, Model, PathKind, Request,
     ServiceSummary,
 };
-use mill_config::{Diagnostics, Source, ValidConfig};
+use mill_config::{Source, ValidConfig};
 use mill_model::adoption::AdoptionStage;
 use mill_model::choices::DeployChoices;
 use mill_model::compose::ProjectOrigin;
+use mill_project::deployment::disk::Disk;
+use mill_project::deployment::stored_files::{ServerFiles, name_in, path_in, text_digest};
+use mill_project::deployment::{ComposeProject, attachments, stored_files};
 
-use super::stored_files::{self, ServerFiles, name_in, path_in, text_digest};
-use super::{Disk, attachments, variables};
+use super::{server_files, variables};
 use crate::connection::invocation::Invocation;
 use crate::connection::shell::Shell;
 use crate::error::CliError;
@@ -43,15 +45,6 @@ pub(crate) struct ComposeChanges {
     pub(crate) skips_dependencies: bool,
     /// The content of a last override file.
     pub(crate) overrides: Option<serde_json::Value>,
-}
-
-/// A project that can be deployed.
-#[derive(Debug)]
-pub(crate) struct ComposeProject {
-    pub(crate) model: Model,
-    pub(crate) conversion: Conversion,
-    pub(crate) disk: Disk,
-    pub(crate) server_files: Option<ServerFiles>,
 }
 
 impl ComposeFiles {
@@ -117,7 +110,7 @@ impl ComposeFiles {
         self.propose_choices(&model);
         add_production_paths(&mut self.request, &api, invocation.shell(), &model).await?;
         if !self.is_adoption && self.request.deployed.has_secret(stored_files::SECRET) {
-            self.add_server_files(ServerFiles::load(&api, &project).await?, &model, invocation)?;
+            self.add_server_files(server_files::load(&api, &project).await?, &model, invocation)?;
         }
         let is_adopted_again = self.is_adoption
             && self.request.deployed.adoption.take_if(|it| it.stage >= AdoptionStage::Adopted).is_some();
@@ -265,17 +258,6 @@ impl ComposeFiles {
         let first = self.first().unwrap_or_default();
         let short = first.strip_prefix(&self.request.working_directory).unwrap_or(&first);
         short.display().to_string()
-    }
-}
-
-impl ComposeProject {
-    /// Moves complaints about the converted config to their places in the Compose files.
-    pub(crate) fn locate(&self, complaints: &Diagnostics) -> Findings {
-        let list = complaints.list.iter().map(|complaint| self.conversion.locate(complaint)).collect();
-        Findings {
-            diagnostics: Diagnostics { list, omitted: complaints.omitted },
-            ..self.conversion.findings()
-        }
     }
 }
 

@@ -1,40 +1,13 @@
-//! Collects the bind mounts that a deploy grants: those of `--allow-mount`, those below a Compose project's directory, and
-//! those that an admin agrees to.
+//! Collects the bind mounts that the command line grants: those of `--allow-mount`, and those below a Compose project's directory.
 
-use std::fmt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use mill_api::Api;
 use mill_api::deploys::MountGrant;
-use mill_api::tokens::WHOAMI;
-use mill_config::Code;
 use mill_config::authoring::likeness;
-use mill_model::spec::{NodeMount, PRIVATE_PATHS, paths_overlap};
-use mill_model::{ProjectSpec, RoleName, WorkloadName};
+use mill_model::{ProjectSpec, WorkloadName};
+use mill_project::deployment::grants::resolve;
 
-use super::Deployment;
 use crate::error::CliError;
-
-/// A grant that an admin has yet to agree to.
-pub(crate) struct OfferedGrant {
-    grant: MountGrant,
-    is_read_only: bool,
-}
-
-impl fmt::Display for OfferedGrant {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let MountGrant { service, source, resolved, .. } = &self.grant;
-        let access = if resolved.ends_with(".sock") {
-            "a socket, which may give it control of the node"
-        } else if self.is_read_only {
-            "read-only"
-        } else {
-            "writable"
-        };
-        let link = if source == resolved { String::new() } else { format!(" -> {resolved}") };
-        write!(f, "{service}  {source}{link} ({access})")
-    }
-}
 
 /// Reads the values of `--allow-mount`. Symbolic links can be resolved only on a node.
 pub(super) fn explicit(
@@ -77,64 +50,6 @@ pub(super) fn explicit(
     values.iter().map(grant).collect()
 }
 
-impl Deployment {
-    /// Grants the mounts for which an admin's deploy would be refused, and returns them. The caller must get the admin's consent.
-    pub(crate) async fn add_missing_grants(
-        &mut self,
-        api: &Api,
-        is_on_node: bool,
-    ) -> Result<Vec<OfferedGrant>, CliError> {
-        let wanted = self.ungranted(is_on_node);
-        if wanted.is_empty() {
-            return Ok(vec![]);
-        }
-        let Err(refusal) = api.plan(&self.request).await else { return Ok(vec![]) };
-        let refusal = CliError::from(refusal);
-        let is_closed = refusal
-            .config
-            .iter()
-            .flat_map(|config| &config.complaints.list)
-            .any(|it| it.code == Code::ClosedMount);
-        if !is_closed || api.call(WHOAMI, &(), &()).await?.role != RoleName::Admin {
-            return Ok(vec![]);
-        }
-        self.request.grants.extend(wanted.iter().map(|offered| offered.grant.clone()));
-        Ok(wanted)
-    }
-
-    /// Lists the new mounts without a grant. Those that expose Mill's own files need `--allow-mount`.
-    fn ungranted(&self, is_on_node: bool) -> Vec<OfferedGrant> {
-        let mut wanted = vec![];
-        for (service, container, _) in self.spec.workloads() {
-            let deployed =
-                self.compose.as_ref().and_then(|project| project.model.deployed().services.get(service));
-            for NodeMount { source, read_only, .. } in &container.options.mounts {
-                let resolved = if is_on_node {
-                    resolve(Path::new(source)).display().to_string()
-                } else {
-                    source.clone()
-                };
-                let is_settled = deployed.is_some_and(|it| it.mounts.values().any(|old| old == source))
-                    || self
-                        .request
-                        .grants
-                        .iter()
-                        .any(|grant| grant.service == *service && grant.source == *source);
-                if !is_settled && !PRIVATE_PATHS.iter().any(|path| paths_overlap(path, &resolved)) {
-                    let grant = MountGrant {
-                        service: service.clone(),
-                        source: source.clone(),
-                        resolved,
-                        local: false,
-                    };
-                    wanted.push(OfferedGrant { grant, is_read_only: *read_only });
-                }
-            }
-        }
-        wanted
-    }
-}
-
 /// Grants the mounts below a directory of this node. A link that leads out of it may have been made by a container.
 pub(super) fn below(spec: &ProjectSpec, directory: &Path) -> Vec<MountGrant> {
     let directory = resolve(directory);
@@ -154,15 +69,6 @@ fn mounts(spec: &ProjectSpec) -> impl Iterator<Item = (&WorkloadName, &str)> {
     spec.workloads().flat_map(|(name, container, _)| {
         container.options.mounts.iter().map(move |mount| (name, mount.source.as_str()))
     })
-}
-
-/// Resolves the symbolic links of a path whose last parts may not exist yet.
-fn resolve(path: &Path) -> PathBuf {
-    match (path.canonicalize(), path.parent().zip(path.file_name())) {
-        (Ok(resolved), _) => resolved,
-        (Err(_), Some((parent, name))) => resolve(parent).join(name),
-        (Err(_), None) => path.to_owned(),
-    }
 }
 
 #[cfg(test)]

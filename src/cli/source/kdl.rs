@@ -11,8 +11,9 @@ use mill_config::{Diagnostics, EncodingError, Source, ValidConfig};
 use mill_local::files::canonicalize;
 use mill_model::ProjectName;
 use mill_model::limits::{CONFIG_BYTES_MAX, NAME_LENGTH_MAX};
+use mill_project::deployment::attachments;
+use mill_project::deployment::attachments::Contents;
 
-use super::attachments::{self, Contents};
 use crate::connection::invocation::Invocation;
 use crate::error::CliError;
 

@@ -3,46 +3,35 @@
 //! The cluster checks the request again, and by more rules: it knows its nodes and its other projects.
 
 mod args;
-pub(crate) mod attachments;
 pub(crate) mod compose;
-pub(crate) mod disk;
 mod grants;
 mod kdl;
 pub(crate) mod name_args;
 pub(crate) mod names;
 mod ports;
-mod pull;
 pub(crate) mod run_target;
-pub(crate) mod stored_files;
+pub(crate) mod server_files;
 #[cfg(test)]
 mod tests;
 pub(crate) mod variables;
 pub(crate) mod workload;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use mill_api::Api;
-use mill_api::client::ClientError;
-use mill_api::deploys::DeployRequest;
-use mill_api::plan::{Plan, Warning};
-use mill_compose::{DomainRequest, Environment, FILE_NAMES, Findings, Model};
+use mill_compose::{DomainRequest, FILE_NAMES, Findings, Model};
 use mill_config::{Code, ValidConfig};
-use mill_model::choices::ServicePort;
 use mill_model::{ImageRef, ProjectName, ProjectSpec, WorkloadName};
+use mill_project::Deployment;
+use mill_project::deployment::pull::Pull;
 
 pub(crate) use self::args::{Format, ProjectSpelling, SourceArgs};
-pub(crate) use self::compose::{ComposeChanges, ComposeFiles, ComposeProject, find_service};
-pub(crate) use self::disk::Disk;
-pub(crate) use self::grants::OfferedGrant;
-pub(crate) use self::pull::{Pull, PullPolicy, adopted_tag};
+pub(crate) use self::compose::{ComposeChanges, ComposeFiles, find_service};
 use crate::connection::invocation::{FILE, Invocation};
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::ui::Ui;
-use crate::ui::failure::draw;
 
 /// Options for the files, and for values that replace those in them.
 #[derive(Debug, Clone, Default, Args)]
@@ -75,30 +64,12 @@ pub(crate) struct FileArgs {
     expires: Option<Duration>,
 }
 
-/// A project that was read and checked. No request was sent yet.
+/// A project as its files have it. They may have been read without the project's state in the cluster.
 #[derive(Debug)]
-pub(crate) struct Deployment {
-    pub(crate) request: DeployRequest,
-    pub(crate) spec: ProjectSpec,
-    pub(crate) warnings: Findings,
-    pub(crate) compose: Option<ComposeProject>,
-    /// The directory that the config's paths are relative to.
-    pub(crate) directory: PathBuf,
-    /// The services whose image the command line names.
-    pub(crate) overridden: Vec<WorkloadName>,
-    pub(crate) pull: Pull,
+pub(crate) struct Draft {
+    pub(crate) deployment: Deployment,
     /// The reason for which the project's state is unknown. It is reported after the file's own errors and warnings.
-    lookup_error: Option<CliError>,
-    /// The override file that is about to reach a remote cluster, though the command line doesn't name it.
-    pub(crate) remote_override: Option<PathBuf>,
-    /// The override file that exists, and isn't read.
-    pub(crate) skipped_override: Option<PathBuf>,
-    /// The ports that the files publish, and `spec` doesn't.
-    pub(crate) closed_ports: BTreeSet<ServicePort>,
-    /// True if this is a first deploy with safe choices, which the user has yet to confirm.
-    pub(crate) is_proposal: bool,
-    /// True for a Compose project, unless the command line names its env files.
-    pub(crate) reads_default_env_file: bool,
+    pub(crate) lookup_error: Option<CliError>,
 }
 
 impl FileArgs {
@@ -108,7 +79,7 @@ impl FileArgs {
         files: ComposeFiles,
         services: &[String],
         invocation: &Invocation,
-    ) -> Result<Deployment, CliError> {
+    ) -> Result<Draft, CliError> {
         self.read_format(Format::Compose(Box::new(files)), services, invocation).await
     }
 
@@ -122,7 +93,7 @@ impl FileArgs {
         mut format: Format,
         services: &[String],
         invocation: &Invocation,
-    ) -> Result<Deployment, CliError> {
+    ) -> Result<Draft, CliError> {
         let lookup_error = match &mut format {
             Format::Compose(files) => match Box::pin(files.look_up(invocation)).await {
                 Ok(true) => None,
@@ -154,16 +125,16 @@ impl FileArgs {
                 && model.deployed().choices.as_ref().is_none_or(|it| !it.skips_override)
         });
 
-        let mut deployment = Deployment { lookup_error, is_proposal, reads_default_env_file, ..deployment };
+        let mut deployment = Deployment { is_proposal, reads_default_env_file, ..deployment };
         if !is_read {
             deployment.skipped_override = automatic;
         } else if invocation.connection().is_remote() {
             deployment.remote_override = automatic;
         }
-        if deployment.lookup_error.is_none() {
+        if lookup_error.is_none() {
             Box::pin(self.ports.apply(invocation, &mut deployment)).await?;
         }
-        Ok(deployment)
+        Ok(Draft { deployment, lookup_error })
     }
 
     fn prepare(&self, format: Format, services: &[String], is_on_node: bool) -> Result<Deployment, CliError> {
@@ -208,7 +179,6 @@ impl FileArgs {
             compose,
             directory,
             overridden,
-            lookup_error: None,
             pull: Pull::default(),
             remote_override: None,
             skipped_override: None,
@@ -255,73 +225,15 @@ impl FileArgs {
     }
 }
 
-impl Deployment {
+impl Draft {
     /// Fails if the file was converted without the project's state, because such a request could detach data, or if an external
     /// volume is missing.
-    pub(crate) fn require_state(&mut self) -> Result<(), CliError> {
-        self.lookup_error.take().map_or(Ok(()), Err)?;
-        let mut missing = self.compose.iter().flat_map(|project| &project.conversion.missing_volumes);
-        let Some((name, volume)) = missing.next() else { return Ok(()) };
-        let others: Vec<&str> = missing.map(|(name, _)| name.as_str()).collect();
-        let more =
-            if others.is_empty() { String::new() } else { format!("; also missing: {}", others.join(", ")) };
-        let id = format!("{}/{volume}", self.spec.name);
-        Err(CliError::new(Exit::Refused, format!("the external volume `{name}` doesn't exist{more}"))
-            .because("Mill uses neither Docker's volumes nor those of other projects")
-            .hint(format!("create it with `mill volume create {id}`, or copy Docker's with `mill volume import {id} --docker {name}`")))
-    }
-
-    /// Returns true for a Compose project whose cluster takes `actions` in a deploy.
-    pub(crate) fn has_run_actions(&self) -> bool {
-        self.compose.as_ref().is_some_and(|project| !project.model.deployed().lacks_run_actions)
-    }
-
-    pub(crate) fn is_preview(&self) -> bool {
-        self.request.origin.as_ref().is_some_and(|origin| origin.preview.is_some())
-    }
-
-    pub(crate) fn environment(&self) -> Option<&Environment> {
-        self.compose.as_ref()?.model.environment()
-    }
-
-    /// Asks the cluster what the request would change.
-    pub(crate) async fn forecast(&self, api: &Api) -> Result<Plan, CliError> {
-        api.plan(&self.request).await.map_err(|error| self.refused(error))
-    }
-
-    pub(crate) fn draw_warnings(&self, ui: &mut Ui<'_>) -> Result<(), CliError> {
-        match self.warnings.diagnostics.list.is_empty() {
-            true => Ok(()),
-            false => ui.say(&draw(&self.warnings, &ui.talk_terminal)),
+    pub(crate) fn require_state(self) -> Result<Deployment, CliError> {
+        if let Some(error) = self.lookup_error {
+            return Err(error);
         }
-    }
-
-    pub(crate) fn set_image(&mut self, users: &[WorkloadName], image: &ImageRef) {
-        self.request.images.extend(users.iter().map(|user| (user.clone(), image.clone())));
-    }
-
-    /// A refusal by the cluster, with the files to draw its complaints in.
-    pub(crate) fn refused(&self, error: ClientError) -> CliError {
-        let mut error = CliError::from(error);
-        match (error.config.take(), &self.compose) {
-            (Some(config), Some(project)) => error.findings(project.locate(&config.complaints)),
-            (Some(config), None) => error.complaints(config.complaints, &self.request.source),
-            (None, _) => error,
-        }
-    }
-
-    /// Makes the cluster's warnings point into the files that the user wrote, and drops those that the CLI has found too.
-    pub(crate) fn locate_warnings(&self, warnings: &mut Vec<Warning>) {
-        let Some(project) = &self.compose else { return };
-        warnings.retain_mut(|warning| {
-            let Some(diagnostic) = &warning.diagnostic else { return true };
-            let located = project.conversion.locate(diagnostic);
-            let is_known = self.warnings.diagnostics.list.iter().any(|known| {
-                known.code == located.code && known.file == located.file && known.place == located.place
-            });
-            *warning = located.into();
-            !is_known
-        });
+        self.deployment.require_volumes()?;
+        Ok(self.deployment)
     }
 }
 
@@ -367,7 +279,7 @@ pub(crate) async fn spec_here(invocation: &Invocation) -> Result<ProjectSpec, Cl
         // A mount that couldn't be deployed from here must not keep a service from being stopped.
         files.request.skips_mounts = true;
     }
-    Ok(FileArgs::default().read_format(format, &[], invocation).await?.spec)
+    Ok(FileArgs::default().read_format(format, &[], invocation).await?.deployment.spec)
 }
 
 fn parse_image(text: &str) -> Result<(WorkloadName, ImageRef), String> {

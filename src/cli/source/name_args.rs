@@ -9,10 +9,10 @@ use mill_api::names::in_mill;
 use mill_api::services::Service;
 use mill_model::names::VolumeName;
 use mill_model::{ProjectName, VolumeId};
+use mill_project::cluster::deployed_spec;
 
-use super::SourceArgs;
 use super::names::parse_project;
-use super::workload::{self, deployed_spec};
+use super::{SourceArgs, workload};
 use crate::connection::invocation::Invocation;
 use crate::error::CliError;
 use crate::exit::Exit;

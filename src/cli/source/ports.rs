@@ -6,9 +6,9 @@ use clap::Args;
 use mill_api::names::in_mill;
 use mill_api::{Api, ClientError, Code};
 use mill_model::ProjectName;
-use mill_model::choices::{DeployChoices, ServicePort, ServicePortError};
+use mill_model::choices::{ServicePort, ServicePortError};
+use mill_project::Deployment;
 
-use super::Deployment;
 use crate::connection::invocation::Invocation;
 use crate::error::CliError;
 
@@ -71,22 +71,6 @@ impl PortArgs {
             format!("name one of: {}", known.join(", "))
         };
         Err(CliError::usage(format!("{unknown} isn't a published port of this deploy")).hint(hint))
-    }
-}
-
-impl Deployment {
-    /// Returns `None` if the cluster can't remember any for this project.
-    pub(crate) fn choices(&self) -> Option<&DeployChoices> {
-        self.request.origin.as_ref()?.choices.as_ref()
-    }
-
-    pub(crate) fn choose(&mut self, choices: DeployChoices) {
-        let published = ServicePort::all(&self.spec).map(|(port, _)| port);
-        self.closed_ports.extend(published.filter(|port| choices.closed_ports.contains(port)));
-        choices.close_ports(&mut self.spec);
-        if let Some(origin) = &mut self.request.origin {
-            origin.choices = Some(choices);
-        }
     }
 }
 

@@ -5,6 +5,9 @@ use std::io;
 use super::kdl::read;
 use std::path::PathBuf;
 
+use mill_api::deploys::DeployRequest;
+use mill_api::plan::Warning;
+
 use super::args::ProjectSpelling;
 use super::*;
 use crate::exit::Exit;

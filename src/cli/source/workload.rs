@@ -4,14 +4,14 @@ use std::num::NonZeroU32;
 use std::path::Path;
 
 use mill_api::allocs::{Alloc, AllocQuery, WorkloadKind};
-use mill_api::inspect::Inspected;
 use mill_api::names::{NameError, NameIndex, Target};
 use mill_api::projects::Project;
 use mill_api::services::Service;
 use mill_api::{Api, ClientError, Code};
 use mill_config::authoring::likeness;
 use mill_model::compose::ProjectOrigin;
-use mill_model::{AllocId, Phase, ProjectName, ProjectSpec, Workload, WorkloadName};
+use mill_model::{AllocId, Phase, ProjectName, Workload};
+use mill_project::deployment::in_start_order;
 
 use super::{ProjectHere, SourceArgs, spec_here};
 use crate::connection::invocation::{FILE, Invocation};
@@ -103,19 +103,6 @@ pub(crate) async fn services(
             .hint("`mill up` deploys them"));
     }
     Ok(all)
-}
-
-pub(crate) fn in_start_order(spec: &ProjectSpec) -> Vec<Workload> {
-    let services = spec.services.iter().map(|service| &service.name);
-    let mut waiting: Vec<&WorkloadName> = services.chain(spec.tasks.iter().map(|task| &task.name)).collect();
-    let mut ordered = vec![];
-    // A config that was checked has no cycle.
-    while let Some(next) =
-        waiting.iter().position(|name| spec.depends_on(name).iter().all(|other| !waiting.contains(&other)))
-    {
-        ordered.push(Workload { project: spec.name.clone(), name: waiting.remove(next).clone() });
-    }
-    ordered
 }
 
 /// Puts the project of the config file here before a name, unless the name can only mean something outside of it.
@@ -260,19 +247,6 @@ impl From<NameError> for CliError {
             cli = cli.because(reason);
         }
         cli
-    }
-}
-
-/// Returns the project's config in the cluster. `None` if it isn't deployed.
-pub(crate) async fn deployed_spec(api: &Api, project: &ProjectName) -> Result<Option<ProjectSpec>, CliError> {
-    match api.inspect(&format!("project:{project}")).await {
-        // The cluster also accepts the beginning of another project's name.
-        Ok(Inspected::Project { spec, .. }) => Ok(Some(*spec).filter(|spec| spec.name == *project)),
-        Err(ClientError::Refused(refusal)) if matches!(refusal.code, Code::NotFound | Code::Ambiguous) => {
-            Ok(None)
-        }
-        Ok(_) => Ok(None),
-        Err(error) => Err(error.into()),
     }
 }
 

@@ -18,8 +18,10 @@ mod units;
 use std::io::{self, IsTerminal as _, Write};
 use std::time::SystemTime;
 
+use mill_compose::Findings;
 use mill_local::terminal::{self, Stream};
 use mill_model::Timestamp;
+use mill_project::Audience;
 use serde::Serialize;
 
 pub use self::hints::Scope;
@@ -176,6 +178,25 @@ impl<'a> Ui<'a> {
     pub fn say(&mut self, text: &str) -> Result<(), CliError> {
         writeln!(self.talk, "{}", self.talk_terminal.escape(&self.talk_terminal.scope.qualify(text)))?;
         Ok(())
+    }
+
+    /// Draws the warnings about a project's files, with the lines that they are about.
+    pub(crate) fn draw_warnings(&mut self, warnings: &Findings) -> Result<(), CliError> {
+        if warnings.diagnostics.list.is_empty() {
+            return Ok(());
+        }
+        self.say(&failure::draw(warnings, &self.talk_terminal))
+    }
+
+    /// Returns the kind of user who reads this output. `yes` is the value of `--yes`.
+    pub(crate) const fn audience(&self, yes: bool) -> Audience {
+        if yes {
+            Audience::Consenting
+        } else if self.asks.is_some() {
+            Audience::Terminal
+        } else {
+            Audience::Script
+        }
     }
 
     /// Asks a question that needs a yes. `--yes` answers it if there is no user to ask.

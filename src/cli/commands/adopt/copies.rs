@@ -5,11 +5,12 @@ use mill_api::Api;
 use mill_api::adoption::ASSIGN;
 use mill_model::limits::TRANSFERS_MAX;
 use mill_model::{NodeName, VolumeId};
+use mill_project::subjects::moves::DirectoryCopy;
 
 use super::plan::AdoptionPlan;
 use super::storage::VolumeCopy;
 use crate::error::CliError;
-use crate::storage::volumes::directory_import::{DirectoryCopy, DirectoryImport};
+use crate::storage::volumes::directory_import::DirectoryImport;
 
 /// Volumes that are copied while Docker runs. The cluster's other transfer slots stay free for drains and restores.
 const LIVE_COPIES_MAX: usize = TRANSFERS_MAX * 3 / 4;

@@ -12,11 +12,14 @@ use mill_local::docker::{self, DockerError, Image};
 use mill_local::image::LocalImage;
 use mill_model::image::DEFAULT_TAG;
 use mill_model::{ImageRef, NodeName, Workload};
+use mill_project::Deployment;
+use mill_project::deployment::pull::adopted_tag;
+use mill_project::images::files::PendingFiles;
 
 use super::docker_project::RunningProject;
 use crate::error::CliError;
-use crate::source::{Deployment, adopted_tag};
-use crate::storage::image::{PendingFiles, push_as};
+use crate::storage::image::prebuilt::upload_files;
+use crate::storage::image::push_as;
 use crate::ui::Ui;
 
 /// Puts the images into a project's request.
@@ -51,7 +54,8 @@ pub(super) async fn take(
         };
         deployment.request.images.insert(service.name, image);
     }
-    PendingFiles::find(api, deployment).await?.upload(ui, api, deployment).await
+    let files = PendingFiles::find(api, deployment).await?;
+    upload_files(ui, api, files, deployment).await
 }
 
 /// Unpacks the images on the node with the data, and on the other nodes that may run them.

@@ -8,13 +8,14 @@ use mill_local::git;
 use mill_model::adoption::ComposeSource;
 use mill_model::limits::CONFIG_BYTES_MAX;
 use mill_model::{Digest, ProjectName};
+use mill_project::deployment::ComposeProject;
+use mill_project::deployment::stored_files::{ServerFiles, text_digest};
+use mill_project::subjects::server_files;
 use serde_json::Value;
 
 use crate::connection::invocation::Invocation;
-use crate::deploy::server_files;
 use crate::error::CliError;
-use crate::source::stored_files::{ServerFiles, text_digest};
-use crate::source::{ComposeFiles, ComposeProject, Deployment, FileArgs, variables};
+use crate::source::{ComposeFiles, Draft, FileArgs, variables};
 
 /// Variables that describe the shell itself. Every checkout has its own.
 const SHELL_VARIABLES: [&str; 9] =
@@ -36,7 +37,7 @@ pub(super) async fn read(
     invocation: &Invocation,
     source: &ComposeSource,
     shared_volumes: &BTreeMap<String, String>,
-) -> Result<Option<Deployment>, CliError> {
+) -> Result<Option<Draft>, CliError> {
     let directory = PathBuf::from(&source.directory);
     let mut files = ComposeFiles { is_adoption: true, ..ComposeFiles::here(invocation) };
     let request = &mut files.request;
@@ -56,11 +57,11 @@ pub(super) async fn read(
         return Ok(None);
     }
     let ungranted = FileArgs::default().read_compose(files.clone(), &services, invocation).await?;
-    let mounts = ungranted.spec.workloads().flat_map(|(name, container, _)| {
+    let mounts = ungranted.deployment.spec.workloads().flat_map(|(name, container, _)| {
         container.options.mounts.iter().map(move |mount| format!("{name}={}", mount.source))
     });
-    let mut deployment =
-        FileArgs::granting(mounts.collect()).read_compose(files, &services, invocation).await?;
+    let mut draft = FileArgs::granting(mounts.collect()).read_compose(files, &services, invocation).await?;
+    let deployment = &mut draft.deployment;
     // The files are on this node, so their services must run here.
     deployment.request.grants.iter_mut().for_each(|grant| grant.local = true);
     deployment.request.unpublished = true;
@@ -70,7 +71,7 @@ pub(super) async fn read(
         Path::new(file).file_stem().is_some_and(|stem| stem.to_string_lossy().ends_with(".override"))
     });
     deployment.choose(choices);
-    Ok(Some(deployment))
+    Ok(Some(draft))
 }
 
 impl Inputs {
@@ -116,7 +117,7 @@ impl Inputs {
             };
             variables::change(api, project, set).await?;
         }
-        self.files.save(api, project).await
+        crate::source::server_files::save(api, project, &self.files).await
     }
 }
 

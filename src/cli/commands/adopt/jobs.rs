@@ -10,8 +10,7 @@ use std::path::{Path, PathBuf};
 
 use mill_model::ProjectName;
 use mill_model::adoption::Adoption;
-
-use crate::deploy::finding::{Finding, FindingKind};
+use mill_project::{Finding, FindingKind};
 
 /// The places of cron's tables and scripts, and of an admin's units. Each is a file, or a directory of files.
 const PLACES: [&str; 9] = [

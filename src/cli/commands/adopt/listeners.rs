@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 use mill_api::Api;
 use mill_model::Workload;
 use mill_model::ports::Protocol;
+use mill_project::Deployment;
 use tokio::time::sleep;
 
 use super::docker_project::RunningProject;
 use crate::error::CliError;
-use crate::source::Deployment;
 
 /// Each attempt adds a record to the audit log.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);

@@ -7,6 +7,7 @@ use mill_api::Api;
 use mill_compose::MountKind;
 use mill_local::docker::{self, Container};
 use mill_model::{ImageRef, NodeName, ProjectName, Workload, WorkloadName};
+use mill_project::{Audience, Deployment, Facts, Finding, FindingKind, Goal, Plan, Step};
 
 use super::differences;
 use super::docker_project::RunningProject;
@@ -14,14 +15,10 @@ use super::inputs::{self, Inputs};
 use super::storage::StoragePlan;
 use crate::connection::invocation::Invocation;
 use crate::deploy::UpOptions;
-use crate::deploy::facts::Facts;
-use crate::deploy::finding::{Finding, FindingKind};
-use crate::deploy::intent::{Goal, Intent};
-use crate::deploy::plan::{Plan, Step};
-use crate::deploy::policy::Audience;
+use crate::deploy::planner::DeployCommand;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::source::Deployment;
+use crate::source::Draft;
 
 /// Directories whose files no program expects to keep, and the program that Docker adds for `init: true`.
 const DISPOSABLE: [&str; 9] = [
@@ -60,8 +57,10 @@ impl Member {
         docker: RunningProject,
         shared: &BTreeMap<String, String>,
     ) -> Result<Self, CliError> {
+        let mut draft = Box::pin(inputs::read(invocation, &docker.source, shared)).await?;
+        let lookup_error = draft.as_mut().and_then(|draft| draft.lookup_error.take());
         let mut member = Self {
-            deployment: Box::pin(inputs::read(invocation, &docker.source, shared)).await?,
+            deployment: draft.map(|draft| draft.deployment),
             project,
             docker,
             storage: StoragePlan::default(),
@@ -74,8 +73,9 @@ impl Member {
             let warnings = losses(container).await?.into_iter();
             member.findings.extend(warnings.map(|warning| Finding::new(FindingKind::Warning, warning)));
         }
-        let Some(mut deployment) = member.deployment.take() else { return Ok(member) };
-        deployment.require_state()?;
+        let Some(deployment) = member.deployment.take() else { return Ok(member) };
+        // This comes after the comparison, which finds the external volumes that the adoption copies.
+        let mut deployment = Draft { deployment, lookup_error }.require_state()?;
         if let Some(files) = &deployment.compose {
             member.inputs = Inputs::of(invocation, files, &member.docker.source).await?;
         }
@@ -88,7 +88,9 @@ impl Member {
             deployment.spec.workloads().map(|(name, ..)| (name.clone(), placeholder(name))).collect();
         let options = UpOptions::default();
         // Only a deploy from a terminal is planned differently.
-        let intent = Intent { invocation, goal: Goal::Adopt, audience: Audience::Script, options: &options };
+        let intent =
+            DeployCommand { invocation, goal: Goal::Adopt, audience: Audience::Script, options: &options }
+                .intent();
         let Plan { deployment, steps, findings, forecast, rejection, .. } =
             Plan::new(Box::pin(Facts::gather(&intent, api, deployment)).await?, &intent)?;
         rejection.map_or(Ok(()), Err)?;

@@ -34,15 +34,14 @@ use mill_api::Api;
 use mill_local::docker::DockerError;
 use mill_model::adoption::AdoptionStage;
 use mill_model::{NodeName, ProjectName};
+use mill_project::subjects::twin;
 
 use self::plan::AdoptionPlan;
 use self::records::{Records, listed};
 use self::undo::ReturnPlan;
 use crate::connection::ConnectionArgs;
 use crate::connection::invocation::Invocation;
-use crate::deploy::policy::Audience;
 use crate::deploy::review::{self, Review};
-use crate::deploy::twin;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::machines::{self, SshArgs};
@@ -184,11 +183,11 @@ async fn on_node(
     }
 
     let plan = Box::pin(AdoptionPlan::make(invocation, api, projects, args.docker_socket.as_deref())).await?;
-    plan.deployments().try_for_each(|(_, deployment)| deployment.draw_warnings(ui))?;
+    plan.deployments().try_for_each(|(_, deployment)| ui.draw_warnings(&deployment.warnings))?;
     if args.dry_run {
         return review::print(ui, &plan.findings);
     }
-    Review::new(Audience::of(ui, args.yes), args.question(projects)).accept(ui, &plan.findings)?;
+    Review::new(ui.audience(args.yes), args.question(projects)).accept(ui, &plan.findings)?;
     Box::pin(switch::run(ui, api, plan, args.patience())).await
 }
 
@@ -220,7 +219,7 @@ async fn give_back(ui: &mut Ui<'_>, api: &Api, args: &AdoptArgs, records: Record
         return review::print(ui, &findings);
     }
     let projects = records.all.keys().cloned().collect();
-    Review::new(Audience::of(ui, args.yes), args.question(&projects)).accept(ui, &findings)?;
+    Review::new(ui.audience(args.yes), args.question(&projects)).accept(ui, &findings)?;
 
     if !unfinished.is_empty() {
         switch::abort(api, &unfinished, args.patience()).await??;

@@ -8,6 +8,8 @@ use mill_local::docker::networks::Networks;
 use mill_local::docker::{self, Container};
 use mill_model::adoption::{AdoptedContainer, AdoptedVolume, Adoption, AdoptionStage, ComposeSource};
 use mill_model::{NodeName, ProjectName};
+use mill_project::subjects::twin;
+use mill_project::{Deployment, Finding, FindingKind};
 
 use super::docker_project::RunningProject;
 use super::jobs::{self, Job};
@@ -16,11 +18,8 @@ use super::records::Records;
 use super::{directories, neighbours};
 use crate::connection::invocation::Invocation;
 use crate::deploy::down::volumes_of;
-use crate::deploy::finding::{Finding, FindingKind};
-use crate::deploy::twin;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::source::Deployment;
 
 /// The distance between the start orders of two projects. No project has a longer chain of dependencies.
 const ORDERS_PER_PROJECT: u32 = 1000;
@@ -49,7 +48,7 @@ pub(super) async fn check_new(api: &Api, project: &ProjectName) -> Result<(), Cl
     let hint = format!(
         "nothing was changed. To use Docker's data instead of Mill's, first run `mill down -p {project} -v`"
     );
-    if twin::is_deployed(api, project).await? {
+    if crate::deploy::adoption::is_deployed(api, project).await? {
         let refused = CliError::new(Exit::Refused, format!("Mill already runs {project}"));
         return Err(match api.project_state(project).await?.and_then(|state| state.adoption) {
             Some(adoption) => refused.because("it has been adopted, and Mill has its newest data").hint(

@@ -8,9 +8,9 @@ use mill_local::docker::RestartPolicy;
 use mill_model::adoption::{AdoptedContainer, AdoptedVolume, Adoption, AdoptionStage, ComposeSource};
 use mill_model::names::VolumeName;
 use mill_model::{ImageRef, NodeName, ProjectName, WorkloadName};
+use mill_project::subjects::twin::JOURNAL_SECRET;
 use serde::Deserialize;
 
-use crate::deploy::twin::JOURNAL_SECRET;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::source::variables::secret_named;

@@ -11,9 +11,9 @@ use mill_model::limits::NAME_LENGTH_MAX;
 use mill_model::names::VolumeName;
 use mill_model::volume::ReplicaPath;
 use mill_model::{Bytes, ContainerSpec, ProjectSpec};
+use mill_project::deployment::ComposeProject;
 
 use super::docker_project::RunningProject;
-use crate::source::ComposeProject;
 
 #[derive(Debug, Default)]
 pub(super) struct StoragePlan {

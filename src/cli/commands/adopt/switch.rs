@@ -9,6 +9,10 @@ use mill_api::transfers::CANCEL;
 use mill_api::{Api, ClientError, Code};
 use mill_model::adoption::{AdoptionStage, ComposeSource};
 use mill_model::{ProjectName, VolumeId};
+use mill_project::Deployment;
+use mill_project::cluster::deployed_spec;
+use mill_project::images::files::PendingFiles;
+use mill_project::subjects::links;
 use tokio::time::{sleep, timeout};
 
 use super::copies::Copies;
@@ -23,12 +27,10 @@ use crate::connection::invocation::Invocation;
 use crate::deploy::down::volumes_of;
 use crate::deploy::readiness::{self, Patience};
 use crate::deploy::report::ports;
-use crate::deploy::{apply, follow, links, twin};
+use crate::deploy::{apply, follow};
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::source::Deployment;
-use crate::source::workload::deployed_spec;
-use crate::storage::image::PendingFiles;
+use crate::storage::image::prebuilt::upload_files;
 use crate::storage::volumes::directory_import::POLL_INTERVAL;
 use crate::ui::{Ui, count, duration, transfer};
 
@@ -92,14 +94,14 @@ pub(super) async fn resume(
             })?;
             source = ComposeSource { docker_socket: socket.map(str::to_owned), ..named };
         }
-        let Some(mut deployment) = Box::pin(inputs::read(invocation, &source, &BTreeMap::new())).await?
-        else {
+        let Some(draft) = Box::pin(inputs::read(invocation, &source, &BTreeMap::new())).await? else {
             continue;
         };
-        deployment.require_state()?;
+        let mut deployment = draft.require_state()?;
         deployment.request.images.clone_from(&adoption.images);
         links::record(&mut deployment);
-        PendingFiles::find(api, &mut deployment).await?.upload(ui, api, &mut deployment).await?;
+        let files = PendingFiles::find(api, &mut deployment).await?;
+        upload_files(ui, api, files, &mut deployment).await?;
         if let Some(files) = deployment.compose.as_ref().filter(|_| is_journal) {
             Inputs::of(invocation, files, &source).await?.store(api, project).await?;
         }
@@ -333,7 +335,9 @@ async fn explain_next_steps(
         if records.journals.contains(project) {
             return ui.say("disable any systemd unit, cron job or CI step that runs `docker compose` for it");
         }
-        if !twin::await_networks(api, project, &adoption.node).await?.is_some_and(|found| found.is_settled())
+        if !crate::deploy::adoption::await_networks(api, project, &adoption.node)
+            .await?
+            .is_some_and(|found| found.is_settled())
         {
             ui.say(&format!(
                 "warning: Docker can still start {project}; `mill actors` shows why, at `docker-check`"

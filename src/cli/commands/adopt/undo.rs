@@ -14,14 +14,14 @@ use mill_api::names::in_mill;
 use mill_local::docker;
 use mill_model::adoption::{AdoptedVolume, Adoption, AdoptionStage, ComposeSource};
 use mill_model::{ProjectName, VolumeId};
+use mill_project::subjects::twin;
+use mill_project::{Finding, FindingKind};
 
 use super::docker_project::{file_options, is_service_of};
 use super::records::Records;
 use super::waits::{await_success, undeploy, unless_signalled};
 use super::{directories, engine};
 use crate::deploy::down::volumes_of;
-use crate::deploy::finding::{Finding, FindingKind};
-use crate::deploy::twin;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::source::variables;
@@ -122,7 +122,7 @@ impl ReturnPlan {
     }
 
     async fn add(&mut self, api: &Api, project: &ProjectName, adoption: &Adoption) -> Result<(), CliError> {
-        if twin::is_deployed(api, project).await? {
+        if crate::deploy::adoption::is_deployed(api, project).await? {
             self.deployed.insert(project.clone());
         }
         let state = api.project_state(project).await?.unwrap_or_default();
@@ -270,7 +270,7 @@ impl ReturnPlan {
         let mut deploys = vec![];
         for project in before.start_order().into_iter().filter(|project| self.deployed.contains(*project)) {
             // The removal may not have begun, or may still be running.
-            if twin::is_deployed(api, project).await? {
+            if crate::deploy::adoption::is_deployed(api, project).await? {
                 await_success(api, api.undeploy(project).await?).await?;
             }
             deploys.push(api.rollback(project, None).await?);
@@ -297,7 +297,7 @@ pub(super) async fn start(api: &Api, records: &Records, patience: Duration) -> R
 
 async fn await_unblocked(api: &Api, records: &Records) -> Result<(), CliError> {
     for (project, adoption) in &records.all {
-        let found = twin::await_networks(api, project, &adoption.node).await?;
+        let found = crate::deploy::adoption::await_networks(api, project, &adoption.node).await?;
         if let Some(network) = found.iter().flat_map(|it| &it.blocked_networks).next() {
             return Err(CliError::new(Exit::Failed, format!("Docker's network {network} is still blocked"))
                 .because("`mill actors` shows why, at `docker-check`")

@@ -9,7 +9,6 @@ use mill_local::signal::{SignalKind, signal};
 use tokio::time::sleep;
 
 use super::records::Records;
-use crate::deploy::twin;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::storage::volumes::directory_import::POLL_INTERVAL;
@@ -32,7 +31,7 @@ pub(super) async fn await_success(api: &Api, mut deploy: Deploy) -> Result<(), C
 /// Removes the projects from Mill, and waits until none of its containers can write beside Docker's. Public projects end first.
 pub(super) async fn undeploy(api: &Api, records: &Records) -> Result<(), CliError> {
     for project in records.start_order().into_iter().rev() {
-        if twin::is_deployed(api, project).await? {
+        if crate::deploy::adoption::is_deployed(api, project).await? {
             await_success(api, api.undeploy(project).await?).await?;
         }
     }

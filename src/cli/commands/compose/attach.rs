@@ -6,6 +6,7 @@ use clap::Args;
 use mill_api::Api;
 use mill_api::allocs::{Alloc, WorkloadKind};
 use mill_model::{DeployId, WorkloadName};
+use mill_project::Deployment;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
@@ -17,7 +18,6 @@ use super::stop::stop_named;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::interactive::logs::{Attachment, End, LogOptions};
-use crate::source::Deployment;
 use crate::ui::Ui;
 
 /// A deploy that has succeeded.

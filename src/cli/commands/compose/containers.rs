@@ -8,9 +8,9 @@ use mill_api::{Api, ClientError, Code};
 use mill_model::ports::Protocol;
 use mill_model::route::{ANY_HOST, NodePort, PublishedPort};
 use mill_model::{ContainerSpec, DeployId, Phase, ProjectName, ProjectSpec, ServiceSpec, WorkloadName};
+use mill_project::cluster::deployed_spec;
 
 use crate::error::CliError;
-use crate::source::workload::deployed_spec;
 
 /// The port at which a route for any host is served.
 const HTTP_PORT: std::num::NonZeroU16 = std::num::NonZeroU16::new(80).unwrap();

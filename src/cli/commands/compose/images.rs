@@ -8,6 +8,7 @@ use mill_compose::{ServiceSummary, is_publishable};
 use mill_local::builder::Builder;
 use mill_model::ImageRef;
 use mill_model::pushed_image::CLUSTER_REGISTRY;
+use mill_project::images::builds::{BuildOptions, PendingBuilds};
 use serde_json::{Map, json};
 
 use super::Target;
@@ -15,7 +16,8 @@ use crate::error::CliError;
 use crate::exit::Exit;
 use crate::interactive::exec::variables;
 use crate::source::{ComposeChanges, FileArgs, find_service};
-use crate::storage::image::{self, PendingBuilds};
+use crate::storage::image;
+use crate::storage::image::build::Purpose;
 use crate::ui::Ui;
 use crate::ui::signals::interruptible;
 use crate::ui::stderr::on_stderr;
@@ -207,17 +209,15 @@ pub(super) async fn build(ui: &mut Ui<'_>, target: &Target<'_>, args: &BuildArgs
     files.change(&changes);
     files.request.skips_mounts = true;
     files.request.builds = mill_compose::BuildPolicy::Always;
-    let mut deployment = FileArgs::default().read_compose(files, &names, target.invocation).await?;
+    let mut deployment = FileArgs::default().read_compose(files, &names, target.invocation).await?.deployment;
     deployment.request.file_images.clear();
     let api = target.invocation.api()?;
-    let builds = PendingBuilds::find(
-        &api,
-        target.invocation.shell(),
-        &mut deployment,
-        &image::BuildArgs::forced(!args.quiet),
-    )
-    .await?;
-    interruptible(Box::pin(on_stderr(ui, async |ui| builds.run(ui, &api, &mut deployment).await))).await?;
+    let options = BuildOptions { build: true, reuses_latest: true, ..BuildOptions::default() };
+    let stores = target.invocation.shell().image_stores();
+    let builds = PendingBuilds::find(&api, &stores, &mut deployment, options).await?;
+    let purpose = Purpose::Build { shows_output: !args.quiet };
+    let run = async |ui: &mut Ui<'_>| image::build::run(ui, &api, builds, &mut deployment, purpose).await;
+    interruptible(Box::pin(on_stderr(ui, run))).await?;
 
     // The next `up` takes the image that was pulled or built last.
     let mut images = deployment.request.images;

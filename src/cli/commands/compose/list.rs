@@ -6,6 +6,7 @@ use std::num::{NonZeroU16, NonZeroU32};
 use clap::Args;
 use mill_compose::hook_owner;
 use mill_model::WorkloadName;
+use mill_project::cluster::deployed_spec;
 use serde_json::{Value, json};
 
 use super::containers::{Containers, address, published, service_of, state};
@@ -14,7 +15,7 @@ use super::{Target, template};
 use crate::connection::invocation::Invocation;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::source::workload::{ContainerQuery, deployed_spec};
+use crate::source::workload::ContainerQuery;
 use crate::ui::Ui;
 
 const PS_TABLE: &str =

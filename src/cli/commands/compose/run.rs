@@ -8,6 +8,9 @@ use mill_api::names::in_mill;
 use mill_api::tasks::{GET, RUN, RunRequest, Task};
 use mill_compose::{ServiceSummary, hook_owner};
 use mill_model::Phase;
+use mill_project::subjects::forecast::findings_of_run;
+use mill_project::subjects::sidecars;
+use mill_project::{Audience, ComposeOptions, Deployment, Goal, Plan, Step};
 use tokio::net::TcpListener;
 use tokio::time::sleep;
 
@@ -15,23 +18,19 @@ use super::inside::service_and_command;
 use super::run_changes::{ServiceChanges, refuse_foreign_volumes, refuse_writable_paths};
 use super::run_ports::PortArgs;
 use super::{Target, one_offs, up};
-use crate::deploy::containers::ComposeOptions;
-use crate::deploy::forecast::findings_of_run;
-use crate::deploy::intent::{Goal, Intent};
 use crate::deploy::known_warnings::KnownWarnings;
-use crate::deploy::plan::{Plan, Step};
-use crate::deploy::planner::Planner;
-use crate::deploy::policy::Audience;
+use crate::deploy::planner::{DeployCommand, Planner};
 use crate::deploy::readiness::{self, Patience};
 use crate::deploy::review::Review;
-use crate::deploy::{UpOptions, apply, follow, sidecars};
+use crate::deploy::{PullOption, UpOptions, apply, follow};
 use crate::error::CliError;
 use crate::interactive::exec::task_input::InputMode;
 use crate::interactive::exec::terminal;
 use crate::interactive::{attach, forwarding, tasks};
 use crate::machines::membership::connect;
-use crate::source::{ComposeChanges, Deployment, FileArgs, Format, PullPolicy, find_service};
+use crate::source::{ComposeChanges, FileArgs, Format, find_service};
 use crate::storage::image::BuildArgs;
+use crate::storage::image::build::{self, Purpose};
 use crate::ui::Ui;
 use crate::ui::stderr::on_stderr;
 
@@ -65,7 +64,7 @@ pub(super) struct RunArgs {
 
     /// Policy for resolving the image's tag again
     #[arg(long, value_name = "POLICY")]
-    pull: Option<PullPolicy>,
+    pull: Option<PullOption>,
 
     #[command(flatten)]
     build: BuildArgs,
@@ -172,13 +171,14 @@ async fn begin(
     let name = name.map_err(|error| CliError::usage("`--name` isn't a valid name").source(&error))?;
     let (file, format) = Box::pin(changed_files(target, service, args)).await?;
     let options = UpOptions::of(vec![service.key.clone()], args.pull, args.build);
-    let audience = Audience::of(ui, false);
-    let intent = Intent { invocation: target.invocation, goal: Goal::Run, audience, options: &options };
-    let planner = Planner { intent, file: &file, format, watch: None };
-    let mut deployment = planner.read().await?;
-    let listeners = args.ports.listen(deployment.spec.service(&service.name), args.detach).await?;
+    let audience = ui.audience(false);
+    let command =
+        DeployCommand { invocation: target.invocation, goal: Goal::Run, audience, options: &options };
+    let planner = Planner { command, file: &file, format, watch: None };
+    let draft = planner.read().await?;
+    let listeners = args.ports.listen(draft.deployment.spec.service(&service.name), args.detach).await?;
     let api = connect(ui, target.invocation, false).await?;
-    deployment.require_state()?;
+    let deployment = draft.require_state()?;
     // `up` has shown the warnings of a deployed service.
     if deployment.compose.as_ref().is_some_and(|it| !it.model.deployed().services.contains_key(&service.name))
     {
@@ -187,7 +187,7 @@ async fn begin(
 
     let plan = planner.plan(&api, deployment).await?;
     let dependencies = dependencies(target, service, args);
-    let (deployment, steps) = Box::pin(prepare(ui, target, &intent, plan, &dependencies)).await?;
+    let (deployment, steps) = Box::pin(prepare(ui, target, &command, plan, &dependencies)).await?;
     if !dependencies.services.is_empty() {
         wait_for_dependencies(ui, &api, target, &service.key).await?;
     }
@@ -212,7 +212,7 @@ async fn begin(
 async fn prepare(
     ui: &mut Ui<'_>,
     target: &Target<'_>,
-    intent: &Intent<'_>,
+    command: &DeployCommand<'_>,
     plan: Plan,
     dependencies: &UpOptions,
 ) -> Result<(Deployment, Vec<Step>), CliError> {
@@ -224,25 +224,26 @@ async fn prepare(
         ..ComposeOptions::default()
     };
     let planner = Planner {
-        intent: Intent { goal: Goal::Compose(own), options: dependencies, ..*intent },
+        command: DeployCommand { goal: Goal::Compose(own), options: dependencies, ..*command },
         file: &FileArgs::default(),
         format: Format::Compose(Box::new(target.files()?)),
         watch: None,
     };
     let has_dependencies = !dependencies.services.is_empty();
-    if has_dependencies && intent.audience == Audience::Terminal {
-        findings.extend(planner.plan(api, planner.read().await?).await?.findings);
+    if has_dependencies && command.audience == Audience::Terminal {
+        findings.extend(planner.plan(api, planner.read().await?.require_state()?).await?.findings);
     }
 
-    let mut review = Review::new(intent.audience, "Run it anyway?");
+    let mut review = Review::new(command.audience, "Run it anyway?");
     review.accept(ui, &findings)?;
-    builds.run(ui, api, &mut deployment).await?;
+    build::run(ui, api, builds, &mut deployment, Purpose::Deploy).await?;
     // The run may be possible where a deploy of the files isn't.
     if let Ok(forecast) = deployment.forecast(api).await {
-        for (name, ..) in deployment.spec.workloads().filter(|(name, ..)| intent.options.names(name)) {
+        let options = command.options.for_plan();
+        for (name, ..) in deployment.spec.workloads().filter(|(name, ..)| options.names(name)) {
             review.accept(ui, &findings_of_run(&forecast, name))?;
         }
-        if !is_tool(&deployment, intent.options) {
+        if !is_tool(&deployment, command.options) {
             apply::back_up(ui, api, &mut deployment, &forecast.back_up_first, &mut review).await?;
         }
     }

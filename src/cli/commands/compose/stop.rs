@@ -8,17 +8,17 @@ use mill_api::allocs::SIGNAL;
 use mill_api::services::Service;
 use mill_api::tasks::SignalRequest;
 use mill_model::{Workload, WorkloadName};
+use mill_project::cluster::deployed_spec;
+use mill_project::subjects::containers::runs_again;
 
 use super::Target;
 use super::containers::{Containers, definition, state};
-use crate::deploy::containers::runs_again;
 use crate::deploy::grace::GraceOption;
 use crate::deploy::restart;
 use crate::deploy::run_state::{self, RunOptions};
 use crate::deploy::stop_hooks::StopHooks;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::source::workload::deployed_spec;
 use crate::ui::Ui;
 use crate::ui::stderr::on_stderr;
 

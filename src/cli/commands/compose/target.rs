@@ -190,7 +190,7 @@ impl<'a> Target<'a> {
 
     /// Lists the project's services and tasks in the cluster, without one-off tasks.
     pub(super) async fn all_deployed(&self, api: &Api) -> Result<Vec<Service>, CliError> {
-        let Some(spec) = crate::source::workload::deployed_spec(api, &self.project).await? else {
+        let Some(spec) = mill_project::cluster::deployed_spec(api, &self.project).await? else {
             return Ok(vec![]);
         };
         let mut all = api.services().await?;

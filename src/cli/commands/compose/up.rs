@@ -4,23 +4,21 @@ use clap::Args;
 use mill_api::Api;
 use mill_api::allocs::Alloc;
 use mill_model::Phase;
+use mill_project::{ComposeOptions, Deployment, Goal, Orphans};
 
 use super::attach::{self, AttachArgs, FinishedDeploy};
 use super::containers::{Containers, exit_code, state};
 use super::{Target, one_offs};
 use crate::deploy::apply::BegunDeploy;
-use crate::deploy::containers::{ComposeOptions, Orphans};
-use crate::deploy::intent::{Goal, Intent};
 use crate::deploy::known_warnings::KnownWarnings;
-use crate::deploy::planner::Planner;
-use crate::deploy::policy::Audience;
+use crate::deploy::planner::{DeployCommand, Planner};
 use crate::deploy::readiness::{self, Patience};
 use crate::deploy::report::ports;
 use crate::deploy::review::Review;
-use crate::deploy::{UpOptions, follow, parse_scale};
+use crate::deploy::{UpOptions, dry_run, follow, parse_scale};
 use crate::error::CliError;
 use crate::machines::membership::connect;
-use crate::source::{Deployment, FileArgs, Format};
+use crate::source::{FileArgs, Format};
 use crate::ui::Ui;
 use crate::ui::stderr::on_stderr;
 
@@ -150,17 +148,18 @@ async fn plan_and_deploy(
     options: &UpOptions,
     own: ComposeOptions,
 ) -> Result<Option<FinishedDeploy>, CliError> {
-    let audience = Audience::of(ui, options.yes);
-    let intent = Intent { invocation: target.invocation, goal: Goal::Compose(own), audience, options };
-    let planner = Planner { intent, file, format: Format::Compose(Box::new(target.files()?)), watch: None };
+    let audience = ui.audience(options.yes);
+    let command =
+        DeployCommand { invocation: target.invocation, goal: Goal::Compose(own), audience, options };
+    let planner = Planner { command, file, format: Format::Compose(Box::new(target.files()?)), watch: None };
     if !target.is_dry_run {
         let mut review = Review::new(audience, "Deploy anyway?");
         return Box::pin(deploy(ui, target, &planner, &mut review)).await.map(Some);
     }
 
-    let deployment = planner.read().await?;
-    KnownWarnings::of(target.invocation.shell(), &deployment).say_new(ui)?;
-    planner.plan(&target.invocation.api()?, deployment).await?.print(ui)?;
+    let draft = planner.read().await?;
+    KnownWarnings::of(target.invocation.shell(), &draft.deployment).say_new(ui)?;
+    dry_run::print(ui, planner.plan(&target.invocation.api()?, draft.require_state()?).await?)?;
     Ok(None)
 }
 
@@ -171,17 +170,16 @@ pub(super) async fn deploy(
     planner: &Planner<'_>,
     review: &mut Review,
 ) -> Result<FinishedDeploy, CliError> {
-    let deployment = planner.read().await?;
-    let known = KnownWarnings::of(target.invocation.shell(), &deployment);
+    let draft = planner.read().await?;
+    let known = KnownWarnings::of(target.invocation.shell(), &draft.deployment);
     known.say_new(ui)?;
 
-    let api = connect(ui, target.invocation, planner.intent.options.yes).await?;
+    let api = connect(ui, target.invocation, planner.command.options.yes).await?;
     let deploy = async |ui: &mut Ui<'_>| {
-        let BegunDeploy { deployment, deploy, .. } =
-            planner.deploy_after(ui, &api, deployment, review).await?;
+        let BegunDeploy { deployment, deploy, .. } = planner.deploy_after(ui, &api, draft, review).await?;
         follow::begun(ui, &api, &deploy, false).await?;
         // The file's ports are the deployed ones only if its services were replaced and started.
-        if !matches!(planner.intent.goal, Goal::Compose(own) if own.no_start || own.no_recreate) {
+        if !matches!(planner.command.goal, Goal::Compose(own) if own.no_start || own.no_recreate) {
             ports::check(ui, &api, &deployment.spec).await?;
         }
         Ok::<_, CliError>((deployment, (!deploy.state.is_over()).then_some(deploy.id)))

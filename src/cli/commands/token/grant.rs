@@ -13,11 +13,11 @@ use mill_model::pushed_image::CLUSTER_REGISTRY;
 use mill_model::{
     Bytes, LabelName, LabelValue, Millicores, ProjectName, ProjectPattern, ProjectSpec, SecretName,
 };
+use mill_project::cluster::deployed_spec;
 
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::source::names::parse_project;
-use crate::source::workload::deployed_spec;
 
 /// Containers without limits of their own that a preview token can run: five previews of a usual application.
 const PREVIEW_CONTAINERS: u32 = 20;

@@ -10,11 +10,11 @@ use mill_model::compose::Preview;
 use mill_model::external_address::{external_addresses, is_http};
 use mill_model::route::ANY_HOST;
 use mill_model::{ProjectSpec, ServiceSpec, Timestamp};
+use mill_project::Deployment;
 use serde_json::json;
 
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::source::Deployment;
 use crate::ui::{Ui, duration};
 
 #[derive(Clone, Copy)]

@@ -6,10 +6,10 @@ use std::net::IpAddr;
 use futures::future::join_all;
 use mill_api::Api;
 use mill_local::host::resolve;
+use mill_project::Deployment;
 
 use crate::connection::invocation::Invocation;
 use crate::error::CliError;
-use crate::source::Deployment;
 use crate::ui::Ui;
 
 pub(crate) async fn check(

@@ -2,9 +2,9 @@
 
 use mill_api::Api;
 use mill_model::{ProjectName, Workload};
+use mill_project::images::order::PlannedBuild;
 
 use super::destination::Destination;
-use super::order::PlannedBuild;
 use super::push::Upload;
 use super::steps::Steps;
 use crate::error::CliError;

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use mill_local::builder::{Build, BuildError, Builder};
 use mill_local::image::LocalImage;
 use mill_model::{Digest, ImageRef, Workload};
+use mill_project::images::order::PlannedBuild;
 
 use super::build_run::BuildRun;
 use super::destination::Destination;
-use super::order::PlannedBuild;
 use crate::error::{Because, CliError};
 use crate::exit::Exit;
 

@@ -1,16 +1,13 @@
-//! Implements the `mill image` commands.
+//! Builds images, and sends them to the cluster.
 
-mod build;
+pub(crate) mod build;
 mod build_run;
 mod builder_task;
 pub(crate) mod copies;
 pub(crate) mod destination;
-mod files;
 mod local_build;
-mod local_images;
 mod node_build;
-mod order;
-mod origin;
+pub(crate) mod prebuilt;
 pub(crate) mod push;
 pub(crate) mod steps;
 mod transfer;
@@ -22,10 +19,9 @@ use mill_local::builder::{Builder, BuilderImage};
 use mill_local::image::{ArchiveError, LocalImage};
 use mill_model::{ImageRef, Workload};
 
-pub(crate) use self::build::{BuildArgs, PendingBuilds};
+pub(crate) use self::build::BuildArgs;
 use self::copies::await_copies;
 use self::destination::Destination;
-pub(crate) use self::files::PendingFiles;
 pub(crate) use self::local_build::with_cause;
 use self::push::Upload;
 use self::steps::Steps;

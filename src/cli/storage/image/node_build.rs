@@ -7,12 +7,12 @@ use mill_local::builder::{Build, CHOICE, RemoteBuild};
 use mill_local::image::{LocalBlob, LocalFiles, diff_ids, digest_of, manifest};
 use mill_model::image::DEFAULT_TAG;
 use mill_model::{BlobDescriptor, Digest, ImageRef, Workload};
+use mill_project::images::order::PlannedBuild;
 use serde::Deserialize;
 
 use super::build_run::BuildRun;
 use super::builder_task::{BuilderTask, ScriptCall};
 use super::destination::Destination;
-use super::order::PlannedBuild;
 use super::push::Upload;
 use super::unreadable;
 use crate::error::CliError;

@@ -1,11 +1,12 @@
 //! Backs volumes up, and lists and verifies their backups, for `mill volume` and `mill backup`.
 
 use clap::Args;
-use mill_api::backups::{BackupStatus, LIST, REQUEST, StoredBackup};
+use mill_api::backups::{BackupStatus, REQUEST, StoredBackup};
 use mill_api::transfers::{BEGIN, TransferKind, TransferRequest};
-use mill_api::{Api, ClientError, Code, volumes};
+use mill_api::{Api, volumes};
 use mill_model::VolumeId;
 use mill_model::text::{short_id, space};
+use mill_project::cluster::stored_backups;
 use tokio::time::{Instant, sleep};
 
 use super::transfer::{LOOK_EVERY, PROGRESS_EVERY, follow, request};
@@ -82,20 +83,7 @@ pub(crate) async fn save(
 
 /// Lists the store, and shows the progress of a first listing.
 pub(crate) async fn stored(ui: &mut Ui<'_>, api: &Api) -> Result<Vec<StoredBackup>, CliError> {
-    list_stored(api, |progress| ui.say(progress)).await
-}
-
-/// The node refuses with `Deadline` for as long as its first listing makes progress.
-pub(crate) async fn list_stored(
-    api: &Api,
-    mut report: impl FnMut(&str) -> Result<(), CliError>,
-) -> Result<Vec<StoredBackup>, CliError> {
-    loop {
-        match api.call(LIST, &(), &()).await {
-            Err(ClientError::Refused(refused)) if refused.code == Code::Deadline => report(&refused.message)?,
-            listed => return Ok(listed?),
-        }
-    }
+    stored_backups(api, |progress| ui.say(progress)).await
 }
 
 /// List the backups in the store

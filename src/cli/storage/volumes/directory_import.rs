@@ -6,7 +6,8 @@ use mill_api::Api;
 use mill_api::adoption::{MIRROR, MirrorPass, MirrorQuery};
 use mill_api::client::ArchiveSocket;
 use mill_api::transfers::{BEGIN, GET, TransferQuery, TransferRequest, TransferState};
-use mill_model::{Bytes, NodeName, TransferId, VolumeId};
+use mill_model::{TransferId, VolumeId};
+use mill_project::subjects::moves::DirectoryCopy;
 use tokio::time::sleep;
 
 use super::seeds::{new_volume, volumes_after_deletion};
@@ -15,15 +16,6 @@ use crate::error::CliError;
 
 /// Services are down meanwhile.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(50);
-
-/// A directory of a node, and the volume that it becomes.
-#[derive(Clone, PartialEq, Eq)]
-pub(crate) struct DirectoryCopy {
-    pub(crate) node: NodeName,
-    pub(crate) source: String,
-    pub(crate) volume: VolumeId,
-    pub(crate) size: Option<Bytes>,
-}
 
 /// An import that waits for its last pass. Dropping it leaves no volume.
 pub(crate) struct DirectoryImport {

@@ -1,6 +1,7 @@
 //! Generates pages of docs/reference: cli.md from the argument parser's definitions, and api.md from the route table,
 //! the error codes and an example of each type.
 
+mod confirmations;
 mod pages;
 mod states;
 

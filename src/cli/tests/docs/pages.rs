@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 
 use clap::CommandFactory as _;
 use mill_compose::{ConvertOptions, Request};
+use mill_project::deployment::disk::Disk;
 use pulldown_cmark::{CodeBlockKind, Event, Options, Parser, Tag, TagEnd};
 
 use super::anchor;
 use crate::app::leading_options;
-use crate::source::Disk;
 use crate::{Cli, parse};
 
 #[derive(Default)]
