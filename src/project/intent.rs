@@ -83,6 +83,11 @@ impl Goal {
         matches!(self, Self::Deploy { .. } | Self::Up | Self::Compose(_))
     }
 
+    /// Returns true if the secrets that services use keep their values.
+    pub(crate) const fn keeps_secrets(self) -> bool {
+        matches!(self, Self::Compose(own) if own.keeps_secrets)
+    }
+
     /// Returns true if images are built and pulled only if they are missing.
     pub const fn follows_docker(self) -> bool {
         matches!(self, Self::Compose(_) | Self::Run)

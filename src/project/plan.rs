@@ -1,4 +1,4 @@
-//! Turns the facts about a project and the intent of a command into a plan. It does no I/O.
+//! Turns the intent of a command, the facts about a project and the completed request into a plan. It does no I/O.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use mill_compose::{Seed, Variables};
 use mill_model::WorkloadName;
 use mill_model::names::VolumeName;
 
-use crate::Deployment;
+use crate::deployment::Deployment;
 use crate::deployment::grants::OfferedGrant;
 use crate::deployment::stored_files::ServerFiles;
 use crate::error::ProjectError;
@@ -15,6 +15,7 @@ use crate::facts::Facts;
 use crate::finding::{Finding, FindingKind};
 use crate::images::builds::PendingBuilds;
 use crate::intent::{Goal, Intent, Orphans};
+use crate::request::CompletedRequest;
 use crate::subjects::data::InitialData;
 use crate::subjects::moves::DataMoves;
 use crate::subjects::{choices, containers, exited, forecast, identity, links, mounts, passwords, twin};
@@ -50,28 +51,34 @@ pub enum Step {
 
 impl Plan {
     /// Fails if the files belong to another project with the same name in the cluster.
-    pub fn new(mut facts: Facts, intent: &Intent) -> Result<Self, ProjectError> {
-        let (mut forecast, rejection) = match facts.forecast.take() {
+    pub(crate) fn new(
+        intent: &Intent,
+        facts: Facts,
+        request: CompletedRequest,
+    ) -> Result<Self, ProjectError> {
+        let CompletedRequest { deployment, grants, forecast } = request;
+        let (mut forecast, rejection) = match forecast {
             Some(Ok(forecast)) => (Some(forecast), None),
             Some(Err(error)) => (None, Some(error)),
             None => (None, None),
         };
         if let Some(forecast) = &mut forecast {
             facts.builds.explain(forecast);
-            facts.deployment.locate_warnings(&mut forecast.warnings);
+            deployment.locate_warnings(&mut forecast.warnings);
         }
 
-        let steps = steps(&facts, intent, forecast.as_ref());
-        let mut findings = local_findings(&facts, intent)?;
-        findings.extend(move_findings(&facts, intent));
-        findings.extend(renewals(&facts.deployment, intent));
+        let steps = steps(&facts, intent, &deployment, forecast.as_ref());
+        let mut findings = local_findings(&facts, intent, &deployment, &grants)?;
+        findings.extend(move_findings(&facts, intent, &deployment));
+        findings.extend(renewals(&deployment, intent));
         if let Some(forecast) = &forecast {
-            findings.extend(forecast::findings(forecast, &facts.deployment));
+            findings.extend(forecast::findings(forecast, &deployment));
             if steps.iter().any(|step| matches!(step, Step::DeleteAnonymousVolumes(_))) {
                 findings.extend(forecast::unplaceable_renewal(forecast));
             }
         }
-        let Facts { deployment, builds, server_files, .. } = facts;
+
+        let Facts { builds, server_files, .. } = facts;
         Ok(Self {
             deployment,
             builds,
@@ -123,13 +130,12 @@ impl Step {
     }
 }
 
-fn steps(facts: &Facts, intent: &Intent, forecast: Option<&Forecast>) -> Vec<Step> {
+fn steps(facts: &Facts, intent: &Intent, deployment: &Deployment, forecast: Option<&Forecast>) -> Vec<Step> {
     if intent.goal == Goal::Restart {
         return vec![];
     }
-    let deployment = &facts.deployment;
     let mut steps = Vec::from_iter(facts.initial_data.clone().map(Step::RestoreBackups));
-    steps.push(Step::CopyLocalData(seeds(facts, intent)));
+    steps.push(Step::CopyLocalData(seeds(facts, intent, deployment)));
     steps.push(Step::CreateDirectories(facts.node_paths.to_create(deployment, forecast)));
     if let Goal::Compose(own) = intent.goal
         && own.renews_anonymous_volumes
@@ -153,13 +159,14 @@ fn steps(facts: &Facts, intent: &Intent, forecast: Option<&Forecast>) -> Vec<Ste
 }
 
 /// Lists the local files for new volumes, except for the volumes that get the files of a node.
-fn seeds(facts: &Facts, intent: &Intent) -> Vec<Seed> {
+fn seeds(facts: &Facts, intent: &Intent, deployment: &Deployment) -> Vec<Seed> {
     let is_moved =
         |seed: &&Seed| intent.options.move_data && facts.moves.volumes().any(|id| id.name == seed.volume);
-    mounts::seeds(&facts.deployment).iter().filter(|seed| !is_moved(seed)).cloned().collect()
+    mounts::seeds(deployment).iter().filter(|seed| !is_moved(seed)).cloned().collect()
 }
 
-fn move_findings(Facts { moves, deployment, volumes, allocs, .. }: &Facts, intent: &Intent) -> Vec<Finding> {
+fn move_findings(facts: &Facts, intent: &Intent, deployment: &Deployment) -> Vec<Finding> {
+    let Facts { moves, volumes, allocs, .. } = facts;
     if !intent.options.move_data {
         return moves.outdated_copies(volumes, allocs);
     }
@@ -171,15 +178,20 @@ fn move_findings(Facts { moves, deployment, volumes, allocs, .. }: &Facts, inten
 }
 
 /// Returns the findings that need no answer of the cluster to the request.
-fn local_findings(facts: &Facts, intent: &Intent) -> Result<Vec<Finding>, ProjectError> {
-    let (deployment, goal) = (&facts.deployment, intent.goal);
+fn local_findings(
+    facts: &Facts,
+    intent: &Intent,
+    deployment: &Deployment,
+    grants: &[OfferedGrant],
+) -> Result<Vec<Finding>, ProjectError> {
+    let goal = intent.goal;
     let mut findings = facts.node_paths.findings();
     findings.extend(links::findings(&facts.links, deployment));
     findings.extend(mounts::undeployed_files(deployment));
     findings
         .extend(facts.builds.warnings().map(|warning| Finding::of_warning(FindingKind::Warning, warning)));
     findings.extend(facts.deployed.iter().flat_map(|deployed| mounts::emptied_uploads(deployment, deployed)));
-    findings.extend(facts.undone_commit.iter().map(|undone| undone.finding()));
+    findings.extend(facts.versions.undone.iter().map(|undone| undone.finding()));
     match goal {
         Goal::Restart => {
             // A restart copies nothing, so there is nothing to decide.
@@ -194,12 +206,12 @@ fn local_findings(facts: &Facts, intent: &Intent) -> Result<Vec<Finding>, Projec
         Goal::Deploy { .. } | Goal::Up | Goal::Compose(_) | Goal::Run => {}
     }
 
-    findings.extend(facts.unpullable.iter().map(|name| {
+    findings.extend(deployment.unpullable.iter().map(|name| {
         Finding::new(FindingKind::Warning, format!("the image of {name} can't be pulled, so it runs a build"))
     }));
     findings.extend(twin::findings(&facts.twins, deployment));
     findings.extend(facts.server_files.findings(deployment));
-    findings.extend(mounts::running_writer(deployment, &seeds(facts, intent), &facts.allocs));
+    findings.extend(mounts::running_writer(deployment, &seeds(facts, intent, deployment), &facts.allocs));
     if let Some(project) = &deployment.compose {
         findings.extend(identity::finding(&deployment.spec.name, &project.model)?);
     }
@@ -211,7 +223,7 @@ fn local_findings(facts: &Facts, intent: &Intent) -> Result<Vec<Finding>, Projec
     findings.extend(choices::reminders(deployment));
     findings.extend(passwords::findings(deployment, facts.deployed.as_ref()));
     findings.extend(facts.initial_data.iter().flat_map(|data| data.findings(deployment)));
-    findings.extend(host_mounts(&facts.grants));
+    findings.extend(host_mounts(grants));
     if matches!(goal, Goal::Compose(own) if own.orphans == Orphans::Warn) {
         findings.extend(facts.orphans.iter().map(|orphan| {
             let message =

@@ -9,7 +9,7 @@ use mill_model::names::VolumeName;
 use mill_model::{RunAction, VolumeId, WorkloadName};
 use mill_project::cluster::deployed_spec;
 use mill_project::subjects::{exited, forecast};
-use mill_project::{Action, Audience, Deployment, Finding, FindingKind, Goal, Intent, Plan, Step};
+use mill_project::{Action, Audience, Deployment, Finding, FindingKind, Intent, Plan, Step};
 
 use super::down::Down;
 use super::review::{self, Review};
@@ -47,12 +47,8 @@ pub(super) async fn deploy(
         // The consent covers the paths that the question named, and a new image may have other volumes.
         review.accept(ui, &forecast::findings(&deployment.forecast(api).await?, &deployment))?;
     }
-    if let Goal::Compose(own) = intent.goal
-        && own.no_start
-        && has_builds
-    {
-        // A build may have changed which containers are replaced.
-        own.apply(api, &mut deployment, &intent.options).await?;
+    if has_builds {
+        mill_project::revise_after_builds(api, intent, &mut deployment).await?;
     }
     if let Some(preconditions) = &mut deployment.request.preconditions {
         preconditions.keeps_data = !is_confirmed && intent.audience != Audience::Consenting;

@@ -8,7 +8,7 @@ use mill_api::{Api, ClientError, Code};
 use mill_compose::is_pulling;
 use mill_model::WorkloadName;
 use mill_model::limits::DEPLOYS_WAITING_MAX;
-use mill_project::{Audience, Deployment, Facts, Goal, Intent, Plan};
+use mill_project::{Audience, Deployment, Goal, Intent, Plan};
 
 use super::apply::BegunDeploy;
 use super::review::Review;
@@ -59,13 +59,10 @@ impl Planner<'_> {
     pub(crate) async fn plan(&self, api: &Api, mut deployment: Deployment) -> Result<Plan, CliError> {
         let unpullable = unpullable(api, &deployment).await;
         if !unpullable.is_empty() {
-            deployment = self.read_building(unpullable.clone()).await?.require_state()?;
+            deployment = Box::pin(self.read_building(unpullable)).await?.require_state()?;
         }
 
-        let intent = self.command.intent();
-        let mut facts = Box::pin(Facts::gather(&intent, api, deployment)).await?;
-        facts.unpullable = unpullable;
-        Ok(Plan::new(facts, &intent)?)
+        Ok(Box::pin(mill_project::plan(api, &self.command.intent(), deployment)).await?)
     }
 
     /// Plans, asks, and begins the deploy.
@@ -118,12 +115,13 @@ impl Planner<'_> {
         if let Format::Compose(files) = &mut format {
             files.proposes_choices = intent.proposes_choices();
             files.request.builds = intent.build_policy();
-            files.request.unpullable = unpullable;
+            files.request.unpullable.clone_from(&unpullable);
         }
 
         let mut draft = Box::pin(self.file.read_format(format, &options.services, invocation)).await?;
         let deployment = &mut draft.deployment;
         options.apply(deployment, goal.follows_docker());
+        deployment.unpullable = unpullable;
         deployment.request.watch = self.watch;
         deployment.request.replace = goal == Goal::Deploy { replace: true };
         Ok(draft)

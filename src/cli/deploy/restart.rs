@@ -4,7 +4,7 @@ use mill_api::deploys::{DeployRequest, RELOAD};
 use mill_api::{Api, ClientError};
 use mill_compose::SecretOrigin;
 use mill_model::{RunAction, Workload};
-use mill_project::{Audience, Deployment, Facts, FindingKind, Goal, Plan};
+use mill_project::{Audience, Deployment, FindingKind, Goal, Plan};
 
 use super::planner::{DeployCommand, Planner};
 use super::review::{self, Review};
@@ -87,8 +87,7 @@ async fn prepare(
     let planned = async {
         let mut deployment = planner.read().await?.require_state()?;
         let files = keep_mounted_files(&mut deployment, service);
-        let intent = command.intent();
-        let plan = Plan::new(Box::pin(Facts::gather(&intent, &api, deployment)).await?, &intent)?;
+        let plan = mill_project::plan(&api, &command.intent(), deployment).await?;
         Ok::<_, CliError>((plan, files))
     };
     let reason = match Box::pin(planned).await {

@@ -180,6 +180,7 @@ impl FileArgs {
             directory,
             overridden,
             pull: Pull::default(),
+            unpullable: BTreeSet::new(),
             remote_override: None,
             skipped_override: None,
             closed_ports: BTreeSet::new(),

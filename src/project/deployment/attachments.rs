@@ -83,14 +83,14 @@ fn placeholder(project: &ProjectName, source: &str) -> Option<ImageRef> {
 }
 
 /// Reads a path, and adds files that it lacks. With those it needn't exist.
-pub fn read_with(path: &Path, mut more: Vec<FileEntry>) -> Result<Vec<FileEntry>, String> {
+pub(crate) fn read_with(path: &Path, mut more: Vec<FileEntry>) -> Result<Vec<FileEntry>, String> {
     if more.is_empty() || path.exists() {
         more.extend(read_one(path)?);
     }
     Ok(more)
 }
 
-pub fn read_one(path: &Path) -> Result<Vec<FileEntry>, String> {
+pub(crate) fn read_one(path: &Path) -> Result<Vec<FileEntry>, String> {
     let mut walk = Walk { entries: vec![], bytes_left: FILES_BYTES_MAX, names_left: 2 * FILES_MAX };
     walk.visit(path, "").map(|()| walk.entries)
 }

@@ -14,8 +14,8 @@ use super::Deployment;
 use crate::error::ProjectError;
 
 /// A grant that an admin has yet to agree to.
-pub struct OfferedGrant {
-    grant: MountGrant,
+pub(crate) struct OfferedGrant {
+    pub(crate) grant: MountGrant,
     is_read_only: bool,
 }
 
@@ -35,9 +35,9 @@ impl fmt::Display for OfferedGrant {
 }
 
 impl Deployment {
-    /// Grants the mounts for which an admin's deploy would be refused, and returns them. The caller must get the admin's consent.
-    pub async fn add_missing_grants(
-        &mut self,
+    /// Lists the mounts for which an admin's deploy would be refused. To grant them, the caller must get the admin's consent.
+    pub(crate) async fn missing_grants(
+        &self,
         api: &Api,
         is_on_node: bool,
     ) -> Result<Vec<OfferedGrant>, ProjectError> {
@@ -50,7 +50,6 @@ impl Deployment {
         if !is_closed || api.call(WHOAMI, &(), &()).await?.role != RoleName::Admin {
             return Ok(vec![]);
         }
-        self.request.grants.extend(wanted.iter().map(|offered| offered.grant.clone()));
         Ok(wanted)
     }
 

@@ -36,6 +36,8 @@ pub struct Deployment {
     /// The services whose image the command line names.
     pub overridden: Vec<WorkloadName>,
     pub pull: Pull,
+    /// The services that were converted to run a build, because their images can't be pulled.
+    pub unpullable: BTreeSet<WorkloadName>,
     /// The override file that is about to reach a remote cluster, though the command line doesn't name it.
     pub remote_override: Option<PathBuf>,
     /// The override file that exists, and isn't read.

@@ -30,7 +30,7 @@ pub struct Pull {
 
 impl Pull {
     /// Returns the policy for a service. `Policy` means that neither the option nor the file has one.
-    pub fn policy(self, pull_policy: &str) -> PullPolicy {
+    pub(crate) fn policy(self, pull_policy: &str) -> PullPolicy {
         match (self.option, pull_policy) {
             (Some(option), _) if option != PullPolicy::Policy => option,
             (_, "") => PullPolicy::Policy,
@@ -56,7 +56,7 @@ pub fn adopted_tag(name: &ImageRef) -> Option<String> {
 
 impl Deployment {
     /// Lists the adopted images whose names the file still has. In a registry, such a name may be a stranger's.
-    pub fn adopted_images(&self) -> Vec<(WorkloadName, ImageRef)> {
+    pub(crate) fn adopted_images(&self) -> Vec<(WorkloadName, ImageRef)> {
         let adopted = self.spec.workloads().filter_map(|(name, container, _)| {
             let known = self.compose.as_ref()?.model.deployed().images.get(name)?;
             (known.registry == CLUSTER_REGISTRY && known.tag == adopted_tag(&container.image))
@@ -65,16 +65,18 @@ impl Deployment {
         adopted.collect()
     }
 
-    /// Tells a cluster that has `auto-update` which images the user has asked for by name, and which only by their tags.
-    pub async fn respect_auto_updates(&mut self, api: &Api) -> Result<(), ProjectError> {
-        if self.spec.services.iter().all(|service| service.auto_update.is_none())
-            || api.project_state(&self.spec.name).await?.is_none_or(|state| state.lacks_project_updates)
-        {
-            return Ok(());
+    /// Returns true if a service has `auto-update`, and the cluster knows that setting.
+    pub(crate) async fn has_auto_updates(&self, api: &Api) -> Result<bool, ProjectError> {
+        if self.spec.services.iter().all(|service| service.auto_update.is_none()) {
+            return Ok(false);
         }
+        Ok(api.project_state(&self.spec.name).await?.is_some_and(|state| !state.lacks_project_updates))
+    }
+
+    /// Tells the cluster which images the user has asked for by name, and which only by their tags.
+    pub(crate) fn respect_auto_updates(&mut self) {
         self.request.pinned.extend(self.overridden.iter().cloned());
         self.request.skips_refused_images = self.pull.option != Some(PullPolicy::Always);
-        Ok(())
     }
 
     /// Pins the images that are kept, and has the cluster resolve the others. It must come before the builds.

@@ -1,12 +1,15 @@
 //! Finds the images of a project that the cluster doesn't have.
 
+use std::collections::BTreeMap;
+
 use mill_api::Api;
+use mill_api::deploys::DeployRequest;
 use mill_api::images::Image;
 use mill_api::plan::{Change, Plan, Warning};
 use mill_compose::BuildPolicy;
 use mill_model::image::DEFAULT_TAG;
 use mill_model::pushed_image::CLUSTER_REGISTRY;
-use mill_model::{ImageRef, Workload};
+use mill_model::{ImageRef, Workload, WorkloadName};
 
 use super::files::PendingFiles;
 use super::local::{ImageStores, LocalImages};
@@ -31,7 +34,7 @@ pub struct BuildOptions {
 }
 
 impl BuildOptions {
-    pub const fn policy(self) -> BuildPolicy {
+    pub(crate) const fn policy(self) -> BuildPolicy {
         if self.no_build {
             BuildPolicy::Never
         } else if self.build {
@@ -53,14 +56,16 @@ pub struct PendingBuilds {
     /// The platform of the nodes. It is only read if a service has `build`.
     pub platform: String,
     pub to_registry: bool,
+    /// The image of each service with `build`: the cluster's image of the same files, or a placeholder.
+    images: BTreeMap<WorkloadName, ImageRef>,
 }
 
 impl PendingBuilds {
-    /// Gives a request the images that the cluster has from the same files, and a placeholder for the others.
+    /// Compares the project's sources with the images that the cluster has.
     pub async fn find(
         api: &Api,
         stores: &ImageStores,
-        deployment: &mut Deployment,
+        deployment: &Deployment,
         options: BuildOptions,
     ) -> Result<Self, ProjectError> {
         let mut all =
@@ -111,7 +116,8 @@ impl PendingBuilds {
                 tag: Some(if is_first { DEFAULT_TAG } else { UNBUILT_TAG }.to_owned()),
                 ..latest.clone()
             };
-            deployment.set_image(&build.users, &same.map_or(unbuilt, |digest| latest.pinned(digest)));
+            let image = same.map_or(unbuilt, |digest| latest.pinned(digest));
+            pending.images.extend(build.users.iter().map(|user| (user.clone(), image.clone())));
         }
         order::retain_needed(&mut pending.builds);
         if options.reuses_latest {
@@ -124,12 +130,19 @@ impl PendingBuilds {
     }
 
     /// The same for the large files alone.
-    pub async fn of_files(api: &Api, deployment: &mut Deployment) -> Result<Self, ProjectError> {
+    pub(crate) async fn of_files(api: &Api, deployment: &Deployment) -> Result<Self, ProjectError> {
         Ok(Self { files: PendingFiles::find(api, deployment).await?, ..Self::default() })
     }
 
+    /// Names the images in a request.
+    pub fn add_to(&self, request: &mut DeployRequest) {
+        self.files.add_to(request);
+        request.images.extend(self.local.images.clone());
+        request.images.extend(self.images.clone());
+    }
+
     /// Returns the warnings about local images that aren't used.
-    pub fn warnings(&self) -> impl Iterator<Item = Warning> {
+    pub(crate) fn warnings(&self) -> impl Iterator<Item = Warning> {
         self.local.warnings.clone().into_iter()
     }
 
@@ -147,7 +160,7 @@ impl PendingBuilds {
     }
 
     /// Replaces the placeholders in a plan, and the warnings that the cluster lacks their images.
-    pub fn explain(&self, plan: &mut Plan) {
+    pub(crate) fn explain(&self, plan: &mut Plan) {
         self.files.explain(plan);
         self.local.explain(plan);
         let is_built = |name: &_| self.builds.iter().any(|it| it.is_sent && it.build.users.contains(name));

@@ -3,6 +3,8 @@
 //! # Why
 //! After `docker build -t myapp .`, Docker runs that image for `image: myapp`. In a registry, the same name is a stranger's.
 
+use std::collections::BTreeMap;
+
 use mill_api::Api;
 use mill_api::images::Image;
 use mill_api::plan::{Plan, Warning, WarningCode};
@@ -30,6 +32,8 @@ pub struct ImageStores {
 #[derive(Default)]
 pub struct LocalImages {
     pub pending: Vec<PendingImage>,
+    /// The image of each service that runs a local one: the cluster's copy, or a placeholder.
+    pub(super) images: BTreeMap<WorkloadName, ImageRef>,
     pub(super) warnings: Vec<Warning>,
 }
 
@@ -43,24 +47,24 @@ pub struct PendingImage {
 }
 
 impl LocalImages {
-    /// Gives a request the local images that the cluster has, and a placeholder for the others.
     pub(super) async fn find(
         api: &Api,
         stores: &ImageStores,
-        deployment: &mut Deployment,
+        deployment: &Deployment,
     ) -> Result<Self, ProjectError> {
         let candidates = candidates(deployment);
         let lookups = candidates.iter().map(|(service, _)| stores.look_up(&service.image));
         let stored = futures::future::join_all(lookups).await;
 
         let mut pending = vec![];
+        let mut images = BTreeMap::new();
         let mut warnings = vec![];
         for ((service, image), stored) in candidates.into_iter().zip(stored) {
             let candidate = Candidate { service: &service, image: &image, stored };
             let id = match choose(api, stores, deployment, &candidate).await? {
                 Choice::Upload(id) => id,
                 Choice::Pin(pinned) => {
-                    deployment.set_image(&[service.name], &pinned);
+                    images.insert(service.name, pinned);
                     continue;
                 }
                 Choice::Keep(warning) => {
@@ -91,9 +95,9 @@ impl LocalImages {
                     });
                 }
             }
-            deployment.set_image(&[service.name], &pushed);
+            images.insert(service.name, pushed);
         }
-        Ok(Self { pending, warnings })
+        Ok(Self { pending, images, warnings })
     }
 
     /// Adds the image `name` if Docker has built it after the cluster got `latest`. Returns true in that case.

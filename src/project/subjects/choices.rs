@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use mill_api::Api;
 use mill_compose::{MountKind, Variables};
-use mill_model::choices::ServicePort;
+use mill_model::choices::{DeployChoices, ServicePort};
 use mill_model::route::ANY_HOST;
 
 use crate::deployment::Deployment;
@@ -20,14 +20,16 @@ const SWITCHES: [&str; 9] = ["0", "1", "true", "false", "on", "off", "debug", "d
 /// The choices that a user has yet to confirm.
 #[derive(Default)]
 pub(crate) struct Proposal {
+    /// All choices, with those of earlier deploys. `None` if nothing is proposed.
+    pub(crate) choices: Option<DeployChoices>,
     closed_ports: BTreeSet<ServicePort>,
     /// The values of `.env` that the cluster is to store.
     pub(crate) variables: Variables,
 }
 
 impl Proposal {
-    /// Applies the safe choices to a deploy. After the first one, they close only new database ports.
-    pub(crate) async fn make(api: &Api, deployment: &mut Deployment) -> Result<Self, ProjectError> {
+    /// Makes the safe choices for a deploy. After the first one, they close only new database ports.
+    pub(crate) async fn make(api: &Api, deployment: &Deployment) -> Result<Self, ProjectError> {
         let (Some(mut choices), Some(project)) = (deployment.choices().cloned(), &deployment.compose) else {
             return Ok(Self::default());
         };
@@ -64,8 +66,7 @@ impl Proposal {
                 .collect();
             choices.skips_env_file = true;
         }
-        deployment.choose(choices);
-        Ok(proposal)
+        Ok(Self { choices: Some(choices), ..proposal })
     }
 
     pub(crate) fn finding(&self, deployment: &Deployment) -> Option<Finding> {

@@ -1,10 +1,10 @@
-//! Adds the checkout's commit to a request, and compares it with the deployed one.
+//! Reads the checkout's commit, and compares it with the deployed one.
 
 use mill_api::Api;
-use mill_api::deploys::Preconditions;
+use mill_api::deploys::{DeployRequest, Preconditions};
 use mill_local::git::{self, Ancestry};
-use mill_model::Commit;
 use mill_model::compose::DeployedProject;
+use mill_model::{Commit, DeployId};
 
 use crate::deployment::Deployment;
 use crate::error::ProjectError;
@@ -28,26 +28,38 @@ impl UndoneCommit {
     }
 }
 
-/// Adds the commit and the revision if the node accepts them. Nodes of earlier versions refuse unknown fields.
-pub(crate) async fn add_to_request(
-    api: &Api,
-    deployment: &mut Deployment,
-) -> Result<Option<UndoneCommit>, ProjectError> {
-    let DeployedProject { revision, commit, .. } = match &deployment.compose {
-        Some(project) => project.model.deployed().clone(),
-        None => match api.project_state(&deployment.spec.name).await? {
-            Some(state) => state,
-            None => return Ok(None),
-        },
-    };
-    deployment.request.commit = git::commit_of(&deployment.directory).await;
-    deployment.request.preconditions =
-        revision.is_some().then_some(Preconditions { revision, keeps_data: false });
-
-    Ok(compare(deployment, deployment.request.commit.clone(), commit).await)
+/// The versions of the checkout and of the deployed project.
+#[derive(Default)]
+pub(crate) struct Versions {
+    commit: Option<Commit>,
+    revision: Option<DeployId>,
+    pub(crate) undone: Option<UndoneCommit>,
 }
 
-/// The same for a command that uploads only the files of a Compose project.
+impl Versions {
+    /// Finds none if the node doesn't accept them. Nodes of earlier versions refuse unknown fields.
+    pub(crate) async fn read(api: &Api, deployment: &Deployment) -> Result<Self, ProjectError> {
+        let DeployedProject { revision, commit: deployed, .. } = match &deployment.compose {
+            Some(project) => project.model.deployed().clone(),
+            None => match api.project_state(&deployment.spec.name).await? {
+                Some(state) => state,
+                None => return Ok(Self::default()),
+            },
+        };
+
+        let commit = git::commit_of(&deployment.directory).await;
+        let undone = compare(deployment, commit.clone(), deployed).await;
+        Ok(Self { commit, revision, undone })
+    }
+
+    pub(crate) fn add_to(&self, request: &mut DeployRequest) {
+        let revision = self.revision;
+        request.commit.clone_from(&self.commit);
+        request.preconditions = revision.is_some().then_some(Preconditions { revision, keeps_data: false });
+    }
+}
+
+/// Compares the commits for a command that uploads only the files of a Compose project.
 pub(crate) async fn undone_by_files(deployment: &Deployment) -> Option<UndoneCommit> {
     let deployed = deployment.compose.as_ref()?.model.deployed().commit.clone()?;
     compare(deployment, git::commit_of(&deployment.directory).await, Some(deployed)).await

@@ -15,11 +15,11 @@ use crate::error::ProjectError;
 use crate::intent::{ComposeOptions, DeployOptions, Orphans};
 
 impl ComposeOptions {
-    /// Adds them to a request.
-    pub async fn apply(
+    /// Fails if the cluster can't carry them out.
+    pub(crate) async fn check(
         self,
         api: &Api,
-        deployment: &mut Deployment,
+        deployment: &Deployment,
         options: &DeployOptions,
     ) -> Result<(), ProjectError> {
         if !deployment.has_run_actions() {
@@ -32,18 +32,6 @@ impl ComposeOptions {
         if options.no_deps && !self.no_start {
             sidecars::require_owners(api, &deployment.spec, |name| options.names(name)).await?;
         }
-        if self.renews_anonymous_volumes && renews_in_deploy(deployment) {
-            deployment.request.renew_volumes = anonymous_volumes(deployment, options).into_values().collect();
-        }
-        deployment.request.no_recreate |= self.no_recreate;
-        deployment.request.actions.clear();
-        let mut deployed = api.services().await?;
-        deployed.retain(|service| service.workload.project == deployment.spec.name);
-        deployment.request.actions = if self.no_start {
-            stops(api, deployment, &deployed).await?
-        } else {
-            starts(deployment, &deployed, options)
-        };
         Ok(())
     }
 
@@ -68,26 +56,23 @@ impl ComposeOptions {
     }
 }
 
-/// Makes a request leave the deployed services with the secrets that they have.
-pub(crate) async fn keep_secrets(
+/// Returns true if a selected service runs with an older version of a secret than a new config would give it.
+///
+/// The newest version may be one that was rolled back, or isn't rolled out yet.
+pub(crate) async fn has_outdated_secrets(
     api: &Api,
-    deployment: &mut Deployment,
+    deployment: &Deployment,
     deployed: &ProjectSpec,
-) -> Result<(), ProjectError> {
-    deployment.request.secrets.retain(|name, _| deployed.pins().all(|pin| pin.secret.name != *name));
-
+) -> Result<bool, ProjectError> {
     let is_selected = |name: &WorkloadName| deployment.spec.workloads().any(|(own, ..)| own == name);
     let selected = deployed.workloads().filter(|(name, ..)| is_selected(name));
     let pins: Vec<&Pin> = selected.flat_map(|(_, container, _)| &container.pins).collect();
     if pins.is_empty() || !deployment.has_run_actions() {
-        return Ok(());
+        return Ok(false);
     }
-    // A new config gets the newest version of each secret, which may be one that was rolled back, or isn't rolled out yet.
+
     let newest = api.secrets().await?;
-    let is_outdated =
-        |pin: &&Pin| newest.iter().any(|it| it.secret == pin.secret && it.version != pin.version);
-    deployment.request.no_recreate |= pins.iter().any(is_outdated);
-    Ok(())
+    Ok(pins.iter().any(|pin| newest.iter().any(|it| it.secret == pin.secret && it.version != pin.version)))
 }
 
 /// Returns true if a command that doesn't name a task runs it again. Updates repeat such a task anyway, so that is safe. A hook runs
@@ -100,7 +85,8 @@ pub fn runs_again(spec: &ProjectSpec, task: &TaskSpec, deployed: &[Service]) -> 
         && spec.workloads().any(|(name, ..)| spec.depends_on(name).contains(&task.name))
 }
 
-fn starts(
+/// Lists the services and tasks that the deploy starts.
+pub(crate) fn starts(
     deployment: &Deployment,
     deployed: &[Service],
     options: &DeployOptions,
@@ -125,7 +111,7 @@ fn starts(
 }
 
 /// Only the containers that run and haven't changed are left running.
-async fn stops(
+pub(crate) async fn stops(
     api: &Api,
     deployment: &Deployment,
     deployed: &[Service],

@@ -9,7 +9,7 @@ use mill_compose::Environments;
 use mill_model::names::VolumeName;
 use mill_model::{ProjectName, ProjectSpec, VolumeId};
 
-use super::choices;
+use super::choices::{self, Proposal};
 use crate::cluster;
 use crate::deployment::Deployment;
 use crate::error::ProjectError;
@@ -116,11 +116,17 @@ pub(crate) fn source<'a>(
 }
 
 /// Refuses a service that clients could reach before the `clean-task` has run.
-pub(crate) fn check_cleaning(deployment: &Deployment) -> Result<(), ProjectError> {
+pub(crate) fn check_cleaning(deployment: &Deployment, proposal: &Proposal) -> Result<(), ProjectError> {
     let Some(name) = deployment.environment().and_then(|environment| environment.clean_task.as_ref()) else {
         return Ok(());
     };
-    let spec = &deployment.spec;
+
+    // Clients can't reach a port that is about to be closed.
+    let mut spec = deployment.spec.clone();
+    if let Some(choices) = &proposal.choices {
+        choices.close_ports(&mut spec);
+    }
+
     let task = spec.tasks.iter().find(|task| task.name.as_str() == in_mill(name));
     let mut public = spec.services.iter().filter(|service| service.is_public());
     let Some(early) =

@@ -50,8 +50,15 @@ pub(crate) fn findings(links: &[OutsideLink], deployment: &Deployment) -> Vec<Fi
     findings
 }
 
-/// Adds the targets of the confirmed links to the request's origin.
-pub fn record(deployment: &mut Deployment) {
+/// Lists the links whose targets a deploy stores as secrets.
+pub fn of_secrets(deployment: &Deployment) -> Vec<OutsideLink> {
+    let mut links = find(deployment);
+    links.retain(|link| secret_name(deployment, link).is_some());
+    links
+}
+
+/// Adds the targets of the confirmed links of secrets to the request's origin.
+pub fn record(deployment: &mut Deployment, links: &[OutsideLink]) {
     let Some(project) = &deployment.compose else { return };
     let state = project.model.deployed();
     let recorded = state.origin.as_ref().and_then(|origin| origin.link_targets.clone());
@@ -61,7 +68,7 @@ pub fn record(deployment: &mut Deployment) {
     }
 
     let mut targets = recorded.unwrap_or_default();
-    for link in find(deployment).iter().filter(|link| secret_name(deployment, link).is_some()) {
+    for link in links {
         if !has_target(&targets, link) {
             targets.insert(link.target.to_string_lossy().into_owned());
         }

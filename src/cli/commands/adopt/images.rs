@@ -14,11 +14,10 @@ use mill_model::image::DEFAULT_TAG;
 use mill_model::{ImageRef, NodeName, Workload};
 use mill_project::Deployment;
 use mill_project::deployment::pull::adopted_tag;
-use mill_project::images::files::PendingFiles;
 
 use super::docker_project::RunningProject;
 use crate::error::CliError;
-use crate::storage::image::prebuilt::upload_files;
+use crate::storage::image::prebuilt::upload_missing_files;
 use crate::storage::image::push_as;
 use crate::ui::Ui;
 
@@ -54,8 +53,7 @@ pub(super) async fn take(
         };
         deployment.request.images.insert(service.name, image);
     }
-    let files = PendingFiles::find(api, deployment).await?;
-    upload_files(ui, api, files, deployment).await
+    upload_missing_files(ui, api, deployment).await
 }
 
 /// Unpacks the images on the node with the data, and on the other nodes that may run them.

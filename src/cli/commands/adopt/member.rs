@@ -7,7 +7,7 @@ use mill_api::Api;
 use mill_compose::MountKind;
 use mill_local::docker::{self, Container};
 use mill_model::{ImageRef, NodeName, ProjectName, Workload, WorkloadName};
-use mill_project::{Audience, Deployment, Facts, Finding, FindingKind, Goal, Plan, Step};
+use mill_project::{Audience, Deployment, Finding, FindingKind, Goal, Plan, Step};
 
 use super::differences;
 use super::docker_project::RunningProject;
@@ -92,7 +92,7 @@ impl Member {
             DeployCommand { invocation, goal: Goal::Adopt, audience: Audience::Script, options: &options }
                 .intent();
         let Plan { deployment, steps, findings, forecast, rejection, .. } =
-            Plan::new(Box::pin(Facts::gather(&intent, api, deployment)).await?, &intent)?;
+            mill_project::plan(api, &intent, deployment).await?;
         rejection.map_or(Ok(()), Err)?;
         if forecast.is_some_and(|forecast| forecast.is_refused()) {
             return Err(member

@@ -11,7 +11,6 @@ use mill_model::adoption::{AdoptionStage, ComposeSource};
 use mill_model::{ProjectName, VolumeId};
 use mill_project::Deployment;
 use mill_project::cluster::deployed_spec;
-use mill_project::images::files::PendingFiles;
 use mill_project::subjects::links;
 use tokio::time::{sleep, timeout};
 
@@ -30,7 +29,7 @@ use crate::deploy::report::ports;
 use crate::deploy::{apply, follow};
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::storage::image::prebuilt::upload_files;
+use crate::storage::image::prebuilt::upload_missing_files;
 use crate::storage::volumes::directory_import::POLL_INTERVAL;
 use crate::ui::{Ui, count, duration, transfer};
 
@@ -43,7 +42,8 @@ pub(super) async fn run(
     for member in &mut plan.members {
         let Some(deployment) = &mut member.deployment else { continue };
         images::take(ui, api, &plan.node, &member.docker, deployment).await?;
-        links::record(deployment);
+        let secret_links = links::of_secrets(deployment);
+        links::record(deployment, &secret_links);
     }
     let mut records = plan.records();
     records.begin(api, AdoptionStage::Copying).await?;
@@ -99,9 +99,9 @@ pub(super) async fn resume(
         };
         let mut deployment = draft.require_state()?;
         deployment.request.images.clone_from(&adoption.images);
-        links::record(&mut deployment);
-        let files = PendingFiles::find(api, &mut deployment).await?;
-        upload_files(ui, api, files, &mut deployment).await?;
+        let secret_links = links::of_secrets(&deployment);
+        links::record(&mut deployment, &secret_links);
+        upload_missing_files(ui, api, &mut deployment).await?;
         if let Some(files) = deployment.compose.as_ref().filter(|_| is_journal) {
             Inputs::of(invocation, files, &source).await?.store(api, project).await?;
         }

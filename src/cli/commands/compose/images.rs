@@ -214,7 +214,9 @@ pub(super) async fn build(ui: &mut Ui<'_>, target: &Target<'_>, args: &BuildArgs
     let api = target.invocation.api()?;
     let options = BuildOptions { build: true, reuses_latest: true, ..BuildOptions::default() };
     let stores = target.invocation.shell().image_stores();
-    let builds = PendingBuilds::find(&api, &stores, &mut deployment, options).await?;
+    let builds = PendingBuilds::find(&api, &stores, &deployment, options).await?;
+    builds.add_to(&mut deployment.request);
+
     let purpose = Purpose::Build { shows_output: !args.quiet };
     let run = async |ui: &mut Ui<'_>| image::build::run(ui, &api, builds, &mut deployment, purpose).await;
     interruptible(Box::pin(on_stderr(ui, run))).await?;

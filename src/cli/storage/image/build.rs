@@ -61,7 +61,7 @@ pub(crate) async fn run(
     deployment: &mut Deployment,
     purpose: Purpose,
 ) -> Result<(), CliError> {
-    let PendingBuilds { files, local, builds, platform, to_registry } = pending;
+    let PendingBuilds { files, local, builds, platform, to_registry, .. } = pending;
     let to_registry = to_registry && purpose != Purpose::Rehearsal;
 
     prebuilt::upload_files(ui, api, files, deployment).await?;

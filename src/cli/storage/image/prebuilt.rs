@@ -14,16 +14,27 @@ use super::{in_builder, open};
 use crate::error::CliError;
 use crate::ui::Ui;
 
+/// Sends the large files of a request that has no plan, unless the cluster has them.
+pub(crate) async fn upload_missing_files(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    deployment: &mut Deployment,
+) -> Result<(), CliError> {
+    let pending = PendingFiles::find(api, deployment).await?;
+    pending.add_to(&mut deployment.request);
+    upload_files(ui, api, pending, deployment).await
+}
+
 /// Packs and sends large files, and puts their images into the request.
-pub(crate) async fn upload_files(
+pub(super) async fn upload_files(
     ui: &mut Ui<'_>,
     api: &Api,
     pending: PendingFiles,
     deployment: &mut Deployment,
 ) -> Result<(), CliError> {
-    let widths = pending.0.iter().map(|file| file.repository.name.as_str().len());
+    let widths = pending.missing.iter().map(|file| file.repository.name.as_str().len());
     let mut steps = Steps::new(ui, widths.max().unwrap_or_default());
-    for PendingFile { from, repository, files, digest } in pending.0 {
+    for PendingFile { from, repository, files, digest } in pending.missing {
         steps.begin(ui, repository.name.as_str(), "packing")?;
         let image =
             files.pack(&digest).map_err(|source| ProjectError::Files { from: from.clone(), source })?;
