@@ -1,8 +1,8 @@
 //! Writes the first page of help: the everyday commands by task. `--help-all` has clap's own list.
 
-use std::fmt::Write as _;
+use crate::ui::command_groups::{self, CommandGroup};
 
-const GROUPS: [(&str, &[(&str, &str)]); 4] = [
+const GROUPS: [CommandGroup; 4] = [
     (
         "Set up",
         &[
@@ -46,15 +46,12 @@ const GROUPS: [(&str, &[(&str, &str)]); 4] = [
 ];
 
 pub(crate) fn text() -> String {
-    let mut text = "Run containers on one to fifty machines\n\nUsage: mill COMMAND [OPTIONS]\n".to_owned();
-    for (task, commands) in GROUPS {
-        let _ = writeln!(text, "\n{task}:");
-        for (name, summary) in commands {
-            let _ = writeln!(text, "  {name:<10}{summary}");
-        }
-    }
-    text + "\nStart with `mill init USER@HOST`, then run `mill up` beside your Compose file.\n\
-            See `mill help COMMAND`, or `mill --help-all` for all commands and exit codes.\n"
+    format!(
+        "Run containers on one to fifty machines\n\nUsage: mill COMMAND [OPTIONS]\n{}\n\
+         Start with `mill init USER@HOST`, then run `mill up` beside your Compose file.\n\
+         See `mill help COMMAND`, or `mill --help-all` for all commands and exit codes.\n",
+        command_groups::list(&GROUPS)
+    )
 }
 
 #[cfg(test)]
@@ -62,6 +59,7 @@ mod tests {
     use clap::CommandFactory as _;
 
     use super::*;
+    use crate::commands::{backup, volume};
 
     #[test]
     fn page_names_existing_commands_and_fits_80_columns() {
@@ -70,5 +68,24 @@ mod tests {
             assert!(cli.find_subcommand(name).is_some(), "{name}");
         }
         assert!(text().lines().all(|line| line.len() <= 80), "{}", text());
+    }
+
+    #[test]
+    fn every_command_for_volumes_and_backups_is_in_exactly_one_group() {
+        let mut cli = crate::Cli::command();
+        for (parent, groups) in [("volume", &volume::GROUPS[..]), ("backup", &backup::GROUPS[..])] {
+            let command = cli.find_subcommand_mut(parent).unwrap();
+            let visible = command.get_subcommands().filter(|sub| !sub.is_hide_set());
+            let mut defined: Vec<&str> = visible.map(clap::Command::get_name).collect();
+            defined.sort_unstable();
+            let mut grouped: Vec<&str> =
+                groups.iter().flat_map(|(_, commands)| *commands).map(|(name, _)| *name).collect();
+            grouped.sort_unstable();
+            assert_eq!(grouped, defined, "mill {parent}");
+
+            let list = command_groups::list(groups);
+            assert!(command.render_help().to_string().contains(&list), "mill {parent}");
+            assert!(list.lines().all(|line| line.len() <= 80), "{list}");
+        }
     }
 }

@@ -1,5 +1,6 @@
 //! Writes the output of a command: data to one stream, messages to the other. Each may be a terminal.
 
+pub(crate) mod command_groups;
 pub mod escape;
 pub(crate) mod failure;
 pub(crate) mod hidden;

@@ -26,6 +26,7 @@ use crate::exit::Exit;
 use crate::machines::membership::{no_daemon, unanswered};
 use crate::storage::volumes::backups;
 use crate::ui::Ui;
+use crate::ui::command_groups::{CommandGroup, help_template};
 use crate::ui::secret_input::SecretSource;
 
 /// Beginning and end of the names that backups in a directory get, with the cluster and the time between them.
@@ -33,12 +34,44 @@ const NAME: (&str, &str) = ("mill-", ".backup");
 
 const BYTES_MAX: u64 = BACKUP_BYTES_MAX as u64;
 
+pub(crate) const GROUPS: [CommandGroup; 4] = [
+    (
+        "Set up",
+        &[
+            ("store", "Configure where backups of volumes and cluster state are stored"),
+            ("schedule", "Show or change when volumes are backed up and backups are verified"),
+        ],
+    ),
+    (
+        "Back up",
+        &[
+            ("now", "Back up all volumes and project directories to the store"),
+            ("create", "Back up the cluster state to a file"),
+        ],
+    ),
+    (
+        "Check",
+        &[
+            ("list", "List the backups in the store"),
+            ("verify", "Read backups in full, and report the time taken"),
+            ("dismiss", "Accept that a volume's backups have shrunk or stopped"),
+        ],
+    ),
+    ("Get data back", &[("restore", "If all nodes are lost: restore the cluster onto this machine")]),
+];
+
+const FOOTER: &str = "\
+If only a volume or a project is lost, see `mill help volume`.
+If most nodes are lost but one has survived, run `mill recover` there.
+See `mill help backup COMMAND` for the options of a command.";
+
 /// Back up and restore the cluster state, and manage the backup store
 ///
 /// `create` writes projects, secrets, tokens, certificates and history to a file encrypted with a passphrase. Run
 /// `create` and `restore` as root on a node. If a backup store is configured, the cluster saves its state there after
 /// each change, with the images that were pushed to it. The store also holds volume backups: see `mill volume backup`.
 #[derive(Debug, Args)]
+#[command(help_template = help_template(&GROUPS, FOOTER))]
 pub(crate) struct BackupArgs {
     #[command(subcommand)]
     command: BackupCommand,

@@ -22,10 +22,54 @@ use crate::error::CliError;
 use crate::source::name_args::VolumeArg;
 use crate::storage::volumes::{self, recovery};
 use crate::ui::Ui;
+use crate::ui::command_groups::{CommandGroup, help_template};
 use crate::ui::render::volumes::list;
+
+pub(crate) const GROUPS: [CommandGroup; 5] = [
+    (
+        "Inspect",
+        &[
+            ("list", "List volumes, with their backups and second copies"),
+            ("backups", "List the backups that `restore` can use"),
+            ("replaced", "List or delete the former data that `revert` can bring back"),
+        ],
+    ),
+    (
+        "Create and move",
+        &[
+            ("create", "Create an empty volume"),
+            ("import", "Fill a volume from a directory, a tar archive or a Docker volume"),
+            ("move", "Move a volume and its services to another node, or change its size"),
+            ("cancel", "Cancel a move, restore, import or backup"),
+        ],
+    ),
+    ("Protect", &[("backup", "Back up a volume now")]),
+    (
+        "Get data back",
+        &[
+            ("revert", "After a deletion, reset, import or restore: undo it within 24 hours"),
+            ("restore", "If the data is lost or damaged: restore it from a backup"),
+            ("failover", "If the node or its disk has failed: switch to the standby copy"),
+            ("release", "If a cloud volume is stuck on a node: attach it to another one"),
+            ("confirm", "If the node has booted without a leader: start the services anyway"),
+        ],
+    ),
+    (
+        "Discard data",
+        &[
+            ("reset", "Start a volume's services with an empty volume"),
+            ("delete", "Delete a volume and its data"),
+        ],
+    ),
+];
+
+const FOOTER: &str = "\
+If all nodes are lost, start with `mill backup restore`.
+See `mill help volume COMMAND` for the options of a command.";
 
 /// Manage persistent volumes
 #[derive(Debug, Args)]
+#[command(help_template = help_template(&GROUPS, FOOTER))]
 pub(crate) struct VolumeArgs {
     #[command(subcommand)]
     command: VolumeCommand,
