@@ -3,12 +3,13 @@
 //! A [`Rule`] carries a little tree that breaks it and one that keeps it, so that none can rot into a rule that
 //! nothing could ever fail.
 
-mod cli_modules;
 mod forbidden;
 mod guarantees;
+mod imports;
 mod layers;
 mod limits;
 mod modules;
+mod planning;
 mod pure_crates;
 mod tree;
 
@@ -62,8 +63,9 @@ rules! {
     no_test_sleeps: forbidden::SLEEPS;
     unsafe_stays_with_the_drivers_and_init: forbidden::UNSAFE;
     nothing_is_left_for_later: forbidden::LATER;
-    no_command_imports_another: cli_modules::COMMANDS_APART;
-    the_command_line_has_no_import_cycle: cli_modules::NO_CYCLES;
+    no_command_imports_another: imports::COMMANDS_APART;
+    modules_form_no_import_cycle: imports::NO_CYCLES;
+    planning_needs_no_terminal: planning::NO_TERMINAL;
     every_module_says_what_it_is: modules::HEADERS;
     every_actor_says_what_it_owns_and_who_restarts_it: modules::ACTORS;
     every_source_file_is_part_of_a_crate: modules::FORGOTTEN;
