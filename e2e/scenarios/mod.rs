@@ -299,7 +299,7 @@ pub const AREAS: &[(&[&str], &[Scenario])] = &[
     (&["src/cli/commands/adopt/", "src/local/docker/", "actors/monitor/docker_check.rs"], &[ADOPTION]),
     (&["actors/keys/", "actors/monitor/expiry.rs", "src/api/client/"], &[ca_ends::CA_ENDS]),
     (
-        &["src/cli/deploy/", "src/compose/", "src/fsm/storage.rs"],
+        &["src/cli/deploy/", "src/project/", "src/compose/", "src/fsm/storage.rs"],
         &[
             compose_data::ON_THREE,
             own_data::DIRECTORY,
@@ -331,6 +331,7 @@ pub const AREAS: &[(&[&str], &[Scenario])] = &[
     (
         &[
             "src/cli/storage/image/",
+            "src/project/images/",
             "src/local/builder/",
             "src/local/image/",
             "actors/http/resources/builder.sh",

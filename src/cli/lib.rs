@@ -1,11 +1,28 @@
-//! The command line.
+//! The command line: the arguments and help of every command, and the implementation of those that ask a cluster.
 //!
-//! [`commands`] has one module per command, and none of them imports another. What several need is in the modules beside it.
+//! [`read`] parses the arguments. A [`Client`] then runs its command in a [`Shell`], and writes to a [`ui::Ui`]. Answers go to
+//! stdout, all else to stderr; `--json` makes answers JSON. A [`CliError`] says what failed, why and what to do, and has one of
+//! [`Exit`]'s codes. The doc comment of a command's `Args` is its help text.
 //!
-//! A command's `Args` doc is its help text. Answers go to stdout, all else to stderr; `--json` makes answers JSON. An
-//! error says what, why and what to do, and ends with one of [`exit::Exit`]'s codes.
+//! # Folders
+//! A folder imports only those below it. No command imports another, and the modules in a folder form no cycle.
 //!
-//! The commands that work on the machine of a node ([`NodeCommand`]) are only read here.
+//! | folder | subject |
+//! |---|---|
+//! | `app` | the command line as a whole: dispatch, usage errors, completion, man pages |
+//! | `commands` | one module for each command, with its arguments and its output |
+//! | `machines` | setting up, upgrading and rebooting machines over SSH |
+//! | `interactive` | logs, shells, copies, forwarded ports and the console |
+//! | `deploy` | reviewing a plan, applying it, and following the deploy |
+//! | `storage` | building images, and sending images and the data of volumes |
+//! | `source` | the files, the project and the names that a command means |
+//! | `connection` | the cluster that a command asks, and the process that runs it |
+//! | `ui` | output, questions and signals |
+//!
+//! # What it leaves out
+//! - Planning. `mill-project` decides what a deploy would do, and what its user should know.
+//! - The commands that work on the machine of a node ([`NodeCommand`]). They are only parsed here, and the `mill` crate runs them.
+//!   So this crate needs none of a node's drivers, and builds for macOS and Windows.
 
 mod app;
 mod commands;

@@ -1,4 +1,6 @@
-//! Works on the command line as a whole.
+//! Works on the command line as a whole: the checks before a command, its dispatch, usage errors, completion and man pages.
+//!
+//! Code belongs here if it needs the tree of all commands. The arguments of the commands that the `mill` crate runs are here too.
 
 pub(crate) mod changing_commands;
 pub(crate) mod complete;

@@ -1,4 +1,6 @@
-//! Defines the commands: their arguments and their output. No command imports another.
+//! Defines the commands: their arguments and their output.
+//!
+//! No command imports another. Code that two of them need belongs in the folder of its subject.
 
 pub(crate) mod actors;
 pub(crate) mod adopt;

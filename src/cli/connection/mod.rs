@@ -1,5 +1,7 @@
 //! Selects the cluster for a command, and the connection to it: flags, then environment variables, then the context that
 //! the Compose file pins, then this machine's socket (for root), then the current context.
+//!
+//! The inputs of that choice belong here too: the [`shell`] that runs the command, and the stored [`contexts`].
 
 pub(crate) mod contexts;
 pub(crate) mod invocation;

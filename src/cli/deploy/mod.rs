@@ -1,8 +1,9 @@
 //! Changes a project: the one implementation of the commands that both `mill` and `mill compose` have.
 //!
-//! A command states its [`intent`]. [`facts`] reads the checkout and the cluster, and [`plan`] makes a value of them.
-//! [`review`] shows its findings and asks as [`policy`] says. Then [`apply`] carries it out, or [`dry_run`] prints it.
-//! Most other modules each have one subject's facts and findings.
+//! [`planner`] reads the files, and has `mill-project` make a plan. [`review`] shows its findings and asks its question. Then
+//! [`apply`] carries it out, or [`dry_run`] prints it. [`follow`] shows the deploy's progress, and [`report`] its result.
+//!
+//! Code belongs here if it asks, prints or changes something. Code that only reads and decides belongs in `mill-project`.
 
 pub(crate) mod adoption;
 pub(crate) mod apply;

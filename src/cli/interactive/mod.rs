@@ -1,4 +1,6 @@
-//! Connects the user's terminal to containers and to the cluster.
+//! Connects the user's terminal to what is running: logs, shells and tasks, copies, forwarded ports and the console.
+//!
+//! Code belongs here if it keeps a stream open between this process and a container, or takes over the screen.
 
 pub(crate) mod attach;
 pub(crate) mod console;

@@ -1,7 +1,9 @@
-//! Commands that work on the machines of a cluster over SSH: set-up, upgrades and reboots.
+//! Works on the machines of a cluster: creates the cluster, and sets machines up, upgrades and reboots them over SSH.
+//!
+//! Code belongs here if it concerns a machine rather than a project.
 //!
 //! # Why
-//! - **They run the machine's own `mill` with `--json`.** That interface is stable, so it works with older nodes too.
+//! - **These commands run the machine's own `mill` with `--json`.** That interface is stable, so it works with older nodes too.
 //! - **They keep no record of their progress.** Each step first looks at the machine or the cluster, so a command can be
 //!   repeated after any interruption.
 

@@ -1,6 +1,7 @@
-//! Makes a request of the config file or the Compose files that a command means.
+//! Finds what a command means: its config file or Compose files, its project, and the services and volumes that it names.
 //!
-//! The cluster checks the request again, and by more rules: it knows its nodes and its other projects.
+//! Code belongs here if it turns arguments and the working directory into a name or a request. [`FileArgs`] makes the request. The
+//! cluster checks it again, and by more rules: it knows its nodes and its other projects.
 
 mod args;
 pub(crate) mod compose;

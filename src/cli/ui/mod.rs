@@ -1,4 +1,6 @@
 //! Writes the output of a command: data to one stream, messages to the other. Each may be a terminal.
+//!
+//! Code belongs here if it formats, prints, asks or waits for a signal, and sends no request to a cluster.
 
 pub(crate) mod command_groups;
 pub mod escape;
