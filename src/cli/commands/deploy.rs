@@ -13,11 +13,10 @@ use crate::deploy::apply::BegunDeploy;
 use crate::deploy::planner::{DeployCommand, Planner};
 use crate::deploy::readiness::{self, Patience};
 use crate::deploy::report::{addresses, dns_records};
-use crate::deploy::{UpOptions, follow};
+use crate::deploy::{BuildArgs, UpOptions, follow};
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::source::FileArgs;
-use crate::storage::image::BuildArgs;
 use crate::ui::signals::interrupted;
 use crate::ui::{self, Ui};
 

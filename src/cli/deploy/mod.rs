@@ -28,4 +28,4 @@ pub(crate) mod run_state;
 pub(crate) mod stop_hooks;
 mod up_options;
 
-pub(crate) use self::up_options::{PullOption, UpOptions, parse_scale};
+pub(crate) use self::up_options::{BuildArgs, PullOption, UpOptions, parse_scale};

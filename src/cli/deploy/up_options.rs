@@ -5,13 +5,13 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use mill_model::WorkloadName;
 use mill_project::deployment::pull::{Pull, PullPolicy};
+use mill_project::images::builds::BuildOptions;
 use mill_project::{DeployOptions, Deployment};
 use serde_json::{Map, json};
 
 use super::grace::GraceOption;
 use crate::error::CliError;
 use crate::source::{ComposeChanges, Format, find_service, only_as_a_whole};
-use crate::storage::image::BuildArgs;
 
 #[derive(Debug, Default, Args)]
 pub(crate) struct UpOptions {
@@ -59,6 +59,27 @@ pub(crate) struct UpOptions {
     /// with all ports and the override file
     #[arg(short, long)]
     pub(crate) yes: bool,
+}
+
+#[derive(Debug, Default, Clone, Copy, Args)]
+pub(crate) struct BuildArgs {
+    /// Rebuild Compose images even if their source files are unchanged
+    #[arg(long)]
+    build: bool,
+
+    /// Use the images that were built last, and fail if there is none
+    #[arg(long, conflicts_with = "build")]
+    no_build: bool,
+
+    /// Push built images that have an `image` name to their registry instead of the cluster
+    #[arg(long)]
+    registry: bool,
+}
+
+impl From<BuildArgs> for BuildOptions {
+    fn from(BuildArgs { build, no_build, registry }: BuildArgs) -> Self {
+        Self { build, no_build, registry, reuses_latest: false }
+    }
 }
 
 /// The values of `--pull`.

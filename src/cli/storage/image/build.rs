@@ -1,11 +1,10 @@
 //! Builds and sends the images of a Compose project that the cluster doesn't have.
 
-use clap::Args;
 use mill_api::Api;
 use mill_local::builder::{Builder, CHOICE, RemoteBuild};
 use mill_model::image::{DEFAULT_TAG, REHEARSAL_TAG};
 use mill_project::Deployment;
-use mill_project::images::builds::{BuildOptions, PendingBuilds};
+use mill_project::images::builds::PendingBuilds;
 use mill_project::images::order::PlannedBuild;
 
 use super::build_run::BuildRun;
@@ -20,21 +19,6 @@ use crate::ui::Ui;
 const LOGIN_ERRORS: [&str; 3] =
     ["unauthorized", "authentication required", "access to the resource is denied"];
 
-#[derive(Debug, Default, Clone, Copy, Args)]
-pub(crate) struct BuildArgs {
-    /// Rebuild Compose images even if their source files are unchanged
-    #[arg(long)]
-    build: bool,
-
-    /// Use the images that were built last, and fail if there is none
-    #[arg(long, conflicts_with = "build")]
-    no_build: bool,
-
-    /// Push built images that have an `image` name to their registry instead of the cluster
-    #[arg(long)]
-    registry: bool,
-}
-
 /// The reason for which images are built.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose {
@@ -45,12 +29,6 @@ pub(crate) enum Purpose {
     Build {
         shows_output: bool,
     },
-}
-
-impl From<BuildArgs> for BuildOptions {
-    fn from(BuildArgs { build, no_build, registry }: BuildArgs) -> Self {
-        Self { build, no_build, registry, reuses_latest: false }
-    }
 }
 
 /// Builds and sends the images, and puts their names into the request.

@@ -19,7 +19,6 @@ use mill_local::builder::{Builder, BuilderImage};
 use mill_local::image::{ArchiveError, LocalImage};
 use mill_model::{ImageRef, Workload};
 
-pub(crate) use self::build::BuildArgs;
 use self::copies::await_copies;
 use self::destination::Destination;
 pub(crate) use self::local_build::with_cause;
