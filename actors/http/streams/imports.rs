@@ -12,7 +12,7 @@ use mill_api::adoption::{self, MirrorPass, MirrorQuery};
 use mill_api::archives::{ArchiveTold, PROTOCOL};
 use mill_api::transfers::{self, UploadQuery};
 use mill_api::{ApiError, Code};
-use mill_drivers_storage::tree::mirror::{Mirror, Original};
+use mill_drivers_storage::tree::sync::{Original, TreeCopy};
 use mill_drivers_storage::tree::{self, Attributes, Entry, Kind, Ownership, TreeWriter};
 use mill_drivers_system::error_chain;
 use mill_drivers_system::files::off_thread;
@@ -36,14 +36,14 @@ enum ImportSource {
 }
 
 pub(crate) fn serve(router: &mut Router) {
-    router.serve(transfers::UPLOAD, upload).serve(adoption::MIRROR, mirror);
+    router.serve(transfers::UPLOAD, upload).serve(adoption::MIRROR, copy_directory);
 }
 
 async fn upload(call: Call, id: VolumeId, query: UploadQuery) -> Answer<Response> {
     fill(call, id, ImportSource::Archive(query)).await
 }
 
-async fn mirror(call: Call, id: VolumeId, query: MirrorQuery) -> Answer<Response> {
+async fn copy_directory(call: Call, id: VolumeId, query: MirrorQuery) -> Answer<Response> {
     if call.cluster.level < ADOPTIONS {
         return Err(not_proposed(ProposeError::Level { needs: ADOPTIONS, level: call.cluster.level }));
     }
@@ -132,8 +132,8 @@ async fn stage(
         }
         ImportSource::Directory(path) => {
             let original = Original::at(&path).map_err(tree::at(&path))?;
-            let mirror = Mirror::new(&directory, copy.size)?;
-            return Box::pin(DirectoryCopy { original, mirror }.run(server, socket, done)).await;
+            let target = TreeCopy::new(&directory, copy.size)?;
+            return Box::pin(DirectoryCopy { original, target }.run(server, socket, done)).await;
         }
     };
 
@@ -171,7 +171,7 @@ fn check_not_empty(directory: &Path, replaces_data: bool) -> io::Result<()> {
 /// A directory and its copy.
 struct DirectoryCopy {
     original: Original,
-    mirror: Mirror,
+    target: TreeCopy,
 }
 
 impl DirectoryCopy {
@@ -196,11 +196,11 @@ impl DirectoryCopy {
         self = off_thread(move || self.original.begin_pass(now, pass == MirrorPass::Last).map(|()| self))
             .await??;
         loop {
-            let batch = move || self.original.copy_batch(&mut self.mirror).map(|progress| (self, progress));
+            let batch = move || self.original.copy_batch(&mut self.target).map(|progress| (self, progress));
             let (copy, progress) = off_thread(batch).await??;
             done.fetch_add(progress.bytes, Ordering::Relaxed);
             if progress.ends_pass {
-                return off_thread(move || copy.mirror.sync().map(|()| copy)).await?;
+                return off_thread(move || copy.target.sync().map(|()| copy)).await?;
             }
             self = copy;
         }

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use mill_control::backups::History;
 use mill_drivers_storage::store::{StoreError, StoreTask};
-use mill_drivers_storage::tree::mirror::{Mirror, Original};
+use mill_drivers_storage::tree::sync::{Original, TreeCopy};
 use mill_drivers_storage::volumes::{NewCopy, VolumeError};
 use mill_drivers_system::error_chain;
 use mill_drivers_system::files::off_thread;
@@ -46,7 +46,7 @@ struct Session {
     volume: VolumeId,
     requests: mpsc::Sender<MirrorRequest>,
     changes: Streaming<MirrorResponse>,
-    mirror: Mirror,
+    target: TreeCopy,
 }
 
 impl Reception {
@@ -111,12 +111,12 @@ impl Session {
         let (requests, stream) = mpsc::channel(1);
         let answer = TransfersClient::new(channel).mirror(ReceiverStream::new(stream)).await;
         let changes = answer.map_err(|status| sender_error(&status))?.into_inner();
-        let mirror = Mirror::new(&directory, copy.size).map_err(failed)?;
+        let target = TreeCopy::new(&directory, copy.size).map_err(failed)?;
         ask(&requests, Kind::Volume(volume.to_string())).await;
         for part in inventory(directory).await.map_err(failed)? {
             ask(&requests, Kind::Inventory(part.into())).await;
         }
-        Ok(Self { volume, requests, changes, mirror })
+        Ok(Self { volume, requests, changes, target })
     }
 
     /// Returns when the changes are on disk.
@@ -126,20 +126,20 @@ impl Session {
             let answer = self.changes.message().await.map_err(|status| sender_error(&status))?;
             let answer = answer
                 .ok_or_else(|| OperationError::unavailable("the old node has closed the connection"))?;
-            let mut mirror = self.mirror;
+            let mut target = self.target;
             let apply = move || {
-                let progress = mirror.apply(&answer.changes)?;
+                let progress = target.apply(&answer.changes)?;
                 if progress.ends_pass {
-                    mirror.sync()?;
+                    target.sync()?;
                 }
-                Ok((progress, mirror))
+                Ok((progress, target))
             };
-            let (progress, mirror) =
+            let (progress, target) =
                 off_thread(apply).await.flatten().map_err(|error| match error.kind() {
                     io::ErrorKind::StorageFull => full(&self.volume, &error),
                     _ => failed(error),
                 })?;
-            self.mirror = mirror;
+            self.target = target;
             bytes.fetch_add(progress.bytes, Ordering::Relaxed);
             if progress.ends_pass {
                 return Ok(self);

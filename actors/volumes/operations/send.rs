@@ -1,6 +1,6 @@
 //! Sends the data of a volume to the node that it moves to.
 
-use mill_drivers_storage::tree::mirror::Original;
+use mill_drivers_storage::tree::sync::Original;
 use mill_drivers_system::error_chain;
 use mill_drivers_system::files::off_thread;
 use mill_model::{Timestamp, VolumeId};

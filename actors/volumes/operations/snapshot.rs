@@ -4,7 +4,7 @@ use std::io;
 use std::path::PathBuf;
 
 use mill_drivers_storage::store::{LeftOutList, SourceDevice};
-use mill_drivers_storage::tree::mirror::{Mirror, Original};
+use mill_drivers_storage::tree::sync::{Original, TreeCopy};
 use mill_drivers_storage::volumes::{DeviceSnapshot, MountedVolume, SnapshotDirectory};
 use mill_drivers_system::files::off_thread;
 use mill_model::{Bytes, Timestamp};
@@ -18,7 +18,7 @@ pub(super) enum LocalCopy {
 
 pub(super) struct FileCopy {
     original: Original,
-    mirror: Mirror,
+    target: TreeCopy,
     directory: SnapshotDirectory,
 }
 
@@ -42,7 +42,7 @@ impl LocalCopy {
         }
         Ok(Self::Files(Box::new(FileCopy {
             original,
-            mirror: Mirror::new(&directory.files(), None)?,
+            target: TreeCopy::new(&directory.files(), None)?,
             directory,
         })))
     }
@@ -85,7 +85,7 @@ impl FileCopy {
         self = off_thread(move || self.original.begin_pass(now, is_last).map(|()| self)).await??;
         loop {
             let step = move || {
-                let progress = self.original.copy_batch(&mut self.mirror)?;
+                let progress = self.original.copy_batch(&mut self.target)?;
                 Ok::<_, io::Error>((self, progress.ends_pass))
             };
             match off_thread(step).await?? {

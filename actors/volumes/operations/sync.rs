@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::future::try_join_all;
-use mill_drivers_storage::tree::mirror::{ChangeLog, CopyIndex, Original};
+use mill_drivers_storage::tree::sync::{ChangeLog, CopyIndex, Original};
 use mill_drivers_storage::volumes::MountedVolume;
 use mill_drivers_system::error_chain;
 use mill_drivers_system::files::off_thread;

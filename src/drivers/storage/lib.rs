@@ -2,7 +2,7 @@
 //!
 //! # Main types
 //! - [`volumes::Volumes`] and [`volumes::EphemeralVolumes`] are a node's volumes. [`cloud::Cloud`] is a provider's API for block volumes.
-//! - [`tree::mirror`] keeps a copy of a directory up to date in passes. Moves, standby copies and backups use it.
+//! - [`tree::sync`] keeps a copy of a directory up to date in passes. Moves, standby copies and backups use it.
 //! - [`store::Stores`] runs requests on the backup store.
 //! - [`disk::Disk`] holds the files of the Raft log, and its fake can lose power.
 //!

@@ -15,7 +15,7 @@ use std::io::{self, ErrorKind};
 use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
 
-use mill_drivers_storage::tree::mirror::synchronize;
+use mill_drivers_storage::tree::sync::synchronize;
 use mill_drivers_storage::volumes::{VolumeError, system};
 use mill_drivers_system::bind_source::{BindSource, create_directory, open_directory, open_parent};
 use mill_drivers_system::files;

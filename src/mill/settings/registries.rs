@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 
 use mill_cli::CliError;
-use mill_drivers_runtime::images::{CredentialHelper, Mirror, RegistrySettings};
+use mill_drivers_runtime::images::{CredentialHelper, RegistryMirror, RegistrySettings};
 use mill_model::RegistryHost;
 use mill_model::image::{DEFAULT_REGISTRY, canonical_registry};
 
@@ -44,7 +44,7 @@ fn helpers_by_host(setting: &Setting) -> Result<BTreeMap<String, CredentialHelpe
         .collect()
 }
 
-fn mirrors_by_host(setting: &Setting) -> Result<BTreeMap<String, Mirror>, CliError> {
+fn mirrors_by_host(setting: &Setting) -> Result<BTreeMap<String, RegistryMirror>, CliError> {
     let hint = "`mirror.example.com` for Docker Hub, `ghcr.io=cache.lan/ghcr` for another registry; one \
                 without TLS is written without `http://`, and must be listed in `insecure-registries` too";
     let mut mirrors = BTreeMap::new();

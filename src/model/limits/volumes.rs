@@ -36,10 +36,10 @@ pub const DRAIN_MOVES_MAX: usize = 2;
 pub const LIVE_PASSES_MAX: usize = 5;
 
 /// Bytes of a file that are compared as one. The sender keeps 24 bytes for each, which is 100 MB for a terabyte.
-pub const MIRROR_BLOCK_BYTES: usize = 256 << 10;
+pub const TREE_SYNC_BLOCK_BYTES: usize = 256 << 10;
 
 /// Bytes of changes in one message. A quarter of what gRPC takes by default.
-pub const MIRROR_BATCH_BYTES: usize = 1 << 20;
+pub const TREE_SYNC_BATCH_BYTES: usize = 1 << 20;
 
 /// Bytes of an archive in one message.
 pub const ARCHIVE_PART_BYTES: usize = 64 << 10;

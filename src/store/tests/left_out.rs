@@ -16,10 +16,10 @@ impl PartialCopy {
         let copy = Self { files: tempfile::tempdir().unwrap(), lists: tempfile::tempdir().unwrap() };
         let mut original = Original::at(scene.volume.path()).unwrap();
         original.leave_out_files_before(Timestamp(u64::MAX));
-        let mut mirror = Mirror::new(copy.files.path(), None).unwrap();
+        let mut target = TreeCopy::new(copy.files.path(), None).unwrap();
         let mut pass = |is_last| {
             original.begin_pass(Timestamp(u64::MAX), is_last).unwrap();
-            while !original.copy_batch(&mut mirror).unwrap().ends_pass {}
+            while !original.copy_batch(&mut target).unwrap().ends_pass {}
         };
         pass(false);
         between(scene.volume.path());

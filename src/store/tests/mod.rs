@@ -18,7 +18,7 @@ use bytes::Bytes;
 use mill_drivers_storage::store::{
     Damage, S3Login, SaveSource, StoreAccess, StoreAnswer, StoreRequest, StoreTask,
 };
-use mill_drivers_storage::tree::mirror::{Mirror, Original};
+use mill_drivers_storage::tree::sync::{Original, TreeCopy};
 use mill_drivers_storage::tree::{Entry, Walk};
 use mill_model::backup::StatePosition;
 use mill_model::backup::{SavedVolume, Snapshot, Subject};
@@ -319,9 +319,9 @@ fn fresh_copy_of_an_unchanged_tree_is_neither_read_nor_fetched_nor_sent() {
     let save_copy = |scene: &Scene, parent: Option<&Snapshot>| {
         let [copy, times] = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let mut original = Original::at(scene.volume.path()).unwrap();
-        let mut mirror = Mirror::new(copy.path(), None).unwrap();
+        let mut target = TreeCopy::new(copy.path(), None).unwrap();
         original.begin_pass(Timestamp(u64::MAX), false).unwrap();
-        while !mirror.apply(&original.next_batch().unwrap().changes).unwrap().ends_pass {}
+        while !target.apply(&original.next_batch().unwrap().changes).unwrap().ends_pass {}
         let times = times.path().join("times");
         original.write_change_times(&times).unwrap();
         let source =

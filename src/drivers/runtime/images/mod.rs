@@ -23,7 +23,7 @@ pub use layers::{LayerMatches, Patch};
 pub use logins::{CredentialHelper, CredentialHelperError, Login, Logins};
 pub use manifest::architecture;
 pub use moved_data::{ImageChange, MovedData};
-pub use registry::{Mirror, RegistrySettings, is_of_node};
+pub use registry::{RegistryMirror, RegistrySettings, is_of_node};
 pub use registry_copies::RegistryCopies;
 pub use store::Store;
 pub(crate) use store::{CHAIN_LABEL, ready};

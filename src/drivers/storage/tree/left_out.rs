@@ -16,7 +16,7 @@ use mill_protos::v1 as pb;
 use prost::Message as _;
 use rustix::fs::OFlags;
 
-use super::mirror::wire;
+use super::sync::wire;
 use super::{Entry, open, path_of};
 
 /// An inode, and its change time in seconds and nanoseconds.

@@ -1,8 +1,8 @@
-//! Copies and mirrors directory trees. `mill-local` reads and writes them, for the command line too.
+//! Copies directory trees, and keeps copies up to date. `mill-local` reads and writes them, for the command line too.
 
 mod change_times;
 mod left_out;
-pub mod mirror;
+pub mod sync;
 
 #[cfg(test)]
 mod tests;

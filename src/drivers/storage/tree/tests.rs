@@ -1,4 +1,4 @@
-//! Tests mirrors on real directories. They give files away, so they need root.
+//! Tests syncs on real directories. They give files away, so they need root.
 
 use std::fs;
 use std::fs::File;
@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
-use mill_model::limits::MIRROR_BLOCK_BYTES;
+use mill_model::limits::TREE_SYNC_BLOCK_BYTES;
 use mill_model::{SplitMix64, Timestamp};
 use mill_protos::v1 as pb;
 use prost::Message as _;
@@ -16,10 +16,10 @@ use rustix::fs::XattrFlags;
 use rustix::mount::UnmountFlags;
 use tempfile::TempDir;
 
-use super::mirror::{Mirror, Original, synchronize};
+use super::sync::{Original, TreeCopy, synchronize};
 use super::*;
 
-const BLOCK: u64 = MIRROR_BLOCK_BYTES as u64;
+const BLOCK: u64 = TREE_SYNC_BLOCK_BYTES as u64;
 
 fn directories<const N: usize>() -> [TempDir; N] {
     assert!(rustix::process::geteuid().is_root(), "this test gives files away: it needs root");
@@ -71,11 +71,11 @@ fn change(root: &Path, random: &mut SplitMix64) {
 }
 
 /// Runs a pass, and `between` after each batch. Returns the bytes that it has sent.
-fn pass(original: &mut Original, mirror: &mut Mirror, now: Timestamp, mut between: impl FnMut()) -> u64 {
+fn pass(original: &mut Original, target: &mut TreeCopy, now: Timestamp, mut between: impl FnMut()) -> u64 {
     original.begin_pass(now, true).unwrap();
     let mut bytes = 0;
     loop {
-        let progress = mirror.apply(&original.next_batch().unwrap().changes).unwrap();
+        let progress = target.apply(&original.next_batch().unwrap().changes).unwrap();
         bytes += progress.bytes;
         if progress.ends_pass {
             return bytes;
@@ -85,12 +85,12 @@ fn pass(original: &mut Original, mirror: &mut Mirror, now: Timestamp, mut betwee
 }
 
 /// Begins anew with what the copy has.
-fn resume(from: &TempDir, to: &TempDir) -> (Original, Mirror) {
+fn resume(from: &TempDir, to: &TempDir) -> (Original, TreeCopy) {
     let (mut original, mut copy) = (Original::at(from.path()).unwrap(), Original::at(to.path()).unwrap());
     copy.begin_pass(Timestamp(0), true).unwrap();
     while !copy.next_batch().unwrap().ends_pass {}
     copy.into_inventory().iter().for_each(|part| original.learn(part).unwrap());
-    (original, Mirror::new(to.path(), None).unwrap())
+    (original, TreeCopy::new(to.path(), None).unwrap())
 }
 
 /// A mounted XFS, which has reflinks.
@@ -127,13 +127,13 @@ fn local_copy_is_equal_and_copies_no_bytes_where_it_can_clone() {
         for (from, can_clone) in [(xfs.directory(), true), (plain, false)] {
             let to = xfs.directory();
             let mut random = SplitMix64(seed);
-            let (mut original, mut mirror) = resume(&from, &to);
+            let (mut original, mut target) = resume(&from, &to);
             let mut bytes = 0;
             for round in 0..8 {
                 (0..30).for_each(|_| change(from.path(), &mut random));
                 original.begin_pass(Timestamp(0), true).unwrap();
                 loop {
-                    let progress = original.copy_batch(&mut mirror).unwrap();
+                    let progress = original.copy_batch(&mut target).unwrap();
                     bytes += progress.bytes;
                     if progress.ends_pass {
                         break;
@@ -151,16 +151,16 @@ fn cloned_files_are_read_later_as_they_were_in_their_pass() {
     let xfs = Xfs::mount();
     let (from, [to, expected]) = (xfs.directory(), directories());
     let table = File::create(from.path().join("table")).unwrap();
-    table.write_all_at(&vec![1; 20 * MIRROR_BLOCK_BYTES], 0).unwrap();
+    table.write_all_at(&vec![1; 20 * TREE_SYNC_BLOCK_BYTES], 0).unwrap();
     fs::hard_link(from.path().join("table"), from.path().join("view")).unwrap();
-    let (mut original, mut mirror) = resume(&from, &to);
+    let (mut original, mut target) = resume(&from, &to);
     for blocks in [20, 1] {
         synchronize(from.path(), expected.path()).unwrap();
         original.clone_into_directory(xfs.0.path().join("mount").as_path());
-        assert_eq!(pass(&mut original, &mut mirror, Timestamp(0), || ()), 0);
+        assert_eq!(pass(&mut original, &mut target, Timestamp(0), || ()), 0);
         table.write_all_at(&[blocks], 7 * BLOCK).unwrap();
         let batches = std::iter::from_fn(|| original.next_batch_of_clones().unwrap());
-        let bytes: u64 = batches.map(|changes| mirror.apply(&changes).unwrap().bytes).sum();
+        let bytes: u64 = batches.map(|changes| target.apply(&changes).unwrap().bytes).sum();
         assert_eq!(bytes, u64::from(blocks) * BLOCK);
         assert_equal(&expected, &to, "after the clones");
     }
@@ -170,18 +170,18 @@ fn cloned_files_are_read_later_as_they_were_in_their_pass() {
 fn quiet_pass_makes_the_copy_equal_whatever_changed_before_and_wherever_it_was_interrupted() {
     for seed in 0..12 {
         let ([from, to], mut random) = (directories(), SplitMix64(seed));
-        let (mut original, mut mirror) = resume(&from, &to);
+        let (mut original, mut target) = resume(&from, &to);
         for round in 0..8 {
             (0..15).for_each(|_| change(from.path(), &mut random));
-            pass(&mut original, &mut mirror, Timestamp(0), || change(from.path(), &mut random));
+            pass(&mut original, &mut target, Timestamp(0), || change(from.path(), &mut random));
             (0..15).for_each(|_| change(from.path(), &mut random));
             if round % 2 == 1 {
                 original.begin_pass(Timestamp(0), true).unwrap();
-                mirror.apply(&original.next_batch().unwrap().changes).unwrap();
+                target.apply(&original.next_batch().unwrap().changes).unwrap();
                 change(from.path(), &mut random);
-                (original, mirror) = resume(&from, &to);
+                (original, target) = resume(&from, &to);
             }
-            pass(&mut original, &mut mirror, Timestamp(0), || ());
+            pass(&mut original, &mut target, Timestamp(0), || ());
             assert_equal(&from, &to, &format!("seed {seed}, round {round}"));
         }
     }
@@ -207,7 +207,7 @@ fn pass_can_be_applied_again_after_any_part_of_it() {
             let part = usize::try_from(random.number()).unwrap() % (changes.len() + 1);
             for (count, ends_pass) in [(part, false), (changes.len(), true)] {
                 let batch = pb::MirrorChanges { changes: changes[..count].to_vec(), ends_pass };
-                Mirror::new(to.path(), None).unwrap().apply(&batch.encode_to_vec()).unwrap();
+                TreeCopy::new(to.path(), None).unwrap().apply(&batch.encode_to_vec()).unwrap();
             }
             assert_equal(&from, &to, &format!("seed {seed}, round {round}"));
         }
@@ -218,12 +218,12 @@ fn pass_can_be_applied_again_after_any_part_of_it() {
 fn only_changed_blocks_are_sent_and_holes_take_no_room() {
     let [from, to] = directories();
     let file = File::create(from.path().join("table")).unwrap();
-    file.write_all_at(&vec![1; 3 * MIRROR_BLOCK_BYTES], 0).unwrap();
+    file.write_all_at(&vec![1; 3 * TREE_SYNC_BLOCK_BYTES], 0).unwrap();
     file.set_len(1 << 40).unwrap();
     // By this clock every change time is trusted.
     let later = Timestamp::from(SystemTime::now() + Duration::from_secs(60));
-    let (mut original, mut mirror) = resume(&from, &to);
-    assert_eq!(pass(&mut original, &mut mirror, later, || ()), 3 * BLOCK);
+    let (mut original, mut target) = resume(&from, &to);
+    assert_eq!(pass(&mut original, &mut target, later, || ()), 3 * BLOCK);
     let (before, modified) = (file.metadata().unwrap(), file.metadata().unwrap().modified().unwrap());
     // As a program does that hides its change. The kernel's clock has to tick for it.
     while (file.metadata().unwrap().ctime(), file.metadata().unwrap().ctime_nsec())
@@ -232,9 +232,9 @@ fn only_changed_blocks_are_sent_and_holes_take_no_room() {
         file.write_all_at(b"x", BLOCK + 7).unwrap();
         file.set_modified(modified).unwrap();
     }
-    assert_eq!(pass(&mut original, &mut mirror, later, || ()), BLOCK);
-    let (mut original, mut mirror) = resume(&from, &to);
-    assert_eq!(pass(&mut original, &mut mirror, later, || ()), 0);
+    assert_eq!(pass(&mut original, &mut target, later, || ()), BLOCK);
+    let (mut original, mut target) = resume(&from, &to);
+    assert_eq!(pass(&mut original, &mut target, later, || ()), 0);
     let copy = fs::metadata(to.path().join("table")).unwrap();
     assert!(copy.len() == 1 << 40 && copy.blocks() * 512 < 4 * BLOCK, "{copy:?}");
 }

@@ -23,7 +23,7 @@ use super::{
     system,
 };
 use crate::cloud::FakeCloud;
-use crate::tree::mirror::{ChangeLog, synchronize};
+use crate::tree::sync::{ChangeLog, synchronize};
 
 /// Ephemeral volumes of a node in a test. Clones share state.
 #[derive(Debug, Clone, Default)]

@@ -23,7 +23,7 @@ use mill_model::{Timestamp, VolumeId};
 use tokio::sync::OwnedMutexGuard;
 
 use super::{MountedVolume, NewCopy, VolumeError};
-use crate::tree::mirror::{ChangeLog, Mirror};
+use crate::tree::sync::{ChangeLog, TreeCopy};
 
 const JOURNAL: &str = "journal-";
 const APPLYING: &str = "applying-";
@@ -95,7 +95,7 @@ pub struct StandbyCopy {
     space: StandbySpace,
     synced: Option<u64>,
     /// The writer of the first sync.
-    mirror: Option<Mirror>,
+    target: Option<TreeCopy>,
     /// The log of the running pass.
     log: Option<ChangeLog>,
     passes: u32,
@@ -114,7 +114,7 @@ impl StandbyCopy {
         space: StandbySpace,
         lock: OwnedMutexGuard<()>,
     ) -> Self {
-        Self { directory, data, space, synced: None, mirror: None, log: None, passes: 0, _lock: lock }
+        Self { directory, data, space, synced: None, target: None, log: None, passes: 0, _lock: lock }
     }
 
     /// The directory of the volume's files.
@@ -130,14 +130,14 @@ impl StandbyCopy {
     /// Takes a batch of the sync with this serial.
     pub fn write(&mut self, serial: u64, changes: &[u8]) -> io::Result<()> {
         if self.synced.is_none() {
-            let mirror = match &mut self.mirror {
-                Some(mirror) => mirror,
+            let target = match &mut self.target {
+                Some(target) => target,
                 None if matches!(self.space, StandbySpace::Own { .. }) => {
-                    self.mirror.insert(Mirror::without_limit(&self.data)?)
+                    self.target.insert(TreeCopy::without_limit(&self.data)?)
                 }
-                None => self.mirror.insert(Mirror::new(&self.data, None)?),
+                None => self.target.insert(TreeCopy::new(&self.data, None)?),
             };
-            return mirror.apply(changes).map(drop).inspect_err(|error| self.make_room(error));
+            return target.apply(changes).map(drop).inspect_err(|error| self.make_room(error));
         }
         let log = if let Some(log) = &mut self.log {
             log
@@ -155,7 +155,7 @@ impl StandbyCopy {
 
     /// Waits until all passes are on disk. Then the sync may be committed.
     pub fn seal(&mut self, serial: u64) -> io::Result<()> {
-        self.mirror.take().map_or(Ok(()), |mirror| mirror.sync())?;
+        self.target.take().map_or(Ok(()), |target| target.sync())?;
         files::sync(&self.create_journal(serial)?)?;
         files::sync(&self.directory)
     }
@@ -215,11 +215,11 @@ impl StandbyCopy {
 fn apply_journal(journal: &Path, data: &Path) -> io::Result<()> {
     for pass in sorted_entries(journal)? {
         let mut log = ChangeLog::new(File::open(&pass)?);
-        let mut mirror = Mirror::without_limit(data)?;
+        let mut target = TreeCopy::without_limit(data)?;
         while let Some(changes) = log.read_batch()? {
-            mirror.apply(&changes)?;
+            target.apply(&changes)?;
         }
-        mirror.sync()?;
+        target.sync()?;
         fs::remove_file(&pass)?;
         files::sync(journal)?;
     }

@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use async_trait::async_trait;
-use mill_drivers_storage::tree::mirror::ChangeLog;
+use mill_drivers_storage::tree::sync::ChangeLog;
 use mill_drivers_storage::volumes::{
     MountedVolume, NewCopy, StandbyCopies, StandbyCopy, StandbySpace, VolumeError, Volumes as _, system,
 };

@@ -1,6 +1,6 @@
 //! Tests standby copies, and the data that a failover leaves behind.
 
-use mill_drivers_storage::tree::mirror::Original;
+use mill_drivers_storage::tree::sync::Original;
 use mill_drivers_storage::volumes::StandbyCopy;
 
 use super::*;

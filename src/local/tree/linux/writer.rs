@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use mill_model::Bytes;
-use mill_model::limits::MIRROR_BLOCK_BYTES;
+use mill_model::limits::TREE_SYNC_BLOCK_BYTES;
 use mill_model::volume::reservable;
 use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, Timespec, Timestamps, Uid, XattrFlags};
 use rustix::io::Errno;
@@ -120,7 +120,7 @@ impl TreeWriter {
     /// Writes the whole content of the file that was just created. Returns its length.
     pub fn fill(&mut self, mut content: impl Read) -> io::Result<u64> {
         let (mut offset, mut block) = (0, vec![]);
-        while content.by_ref().take(MIRROR_BLOCK_BYTES as u64).read_to_end(&mut block)? > 0 {
+        while content.by_ref().take(TREE_SYNC_BLOCK_BYTES as u64).read_to_end(&mut block)? > 0 {
             self.write(offset, &block, true)?;
             offset += block.len() as u64;
             block.clear();

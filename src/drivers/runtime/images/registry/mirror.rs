@@ -6,13 +6,13 @@ use mill_model::image::ImageError;
 use mill_model::{ImageRef, RegistryHost};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Mirror {
+pub struct RegistryMirror {
     host: RegistryHost,
     /// The path below which it has them, with a slash at its end unless it is empty.
     prefix: String,
 }
 
-impl Mirror {
+impl RegistryMirror {
     pub(super) fn host(&self) -> &str {
         self.host.as_str()
     }
@@ -28,7 +28,7 @@ impl Mirror {
 }
 
 /// Reads `HOST[/PATH]`. Docker's settings have `https://` before it.
-impl FromStr for Mirror {
+impl FromStr for RegistryMirror {
     type Err = ImageError;
 
     fn from_str(text: &str) -> Result<Self, ImageError> {

@@ -32,7 +32,7 @@ pub(super) use http::Body;
 use http::{Http, Request, check_hop, is_same_server};
 use mill_drivers_system::files::NamedLocks;
 use mill_drivers_system::retry_after::retry_after;
-pub use mirror::Mirror;
+pub use mirror::RegistryMirror;
 
 mod cache;
 mod challenge;
@@ -56,7 +56,7 @@ pub struct RegistrySettings {
     /// Programs that know the logins of registries.
     pub helpers: BTreeMap<String, CredentialHelper>,
     /// Registries that are asked first.
-    pub mirrors: BTreeMap<String, Mirror>,
+    pub mirrors: BTreeMap<String, RegistryMirror>,
 }
 
 #[derive(Debug)]
@@ -95,7 +95,7 @@ impl Registry {
     pub(super) fn new(settings: RegistrySettings, timings: Arc<Timings>) -> Self {
         let canonical = |(host, helper): (String, _)| (canonical_registry(&host).to_owned(), helper);
         let helpers = settings.helpers.into_iter().map(canonical).collect();
-        let hosts = settings.mirrors.values().map(Mirror::host);
+        let hosts = settings.mirrors.values().map(RegistryMirror::host);
         Self {
             mirror_health: hosts.map(|host| (host.to_owned(), MirrorHealth::new(host))).collect(),
             manifests: ManifestCache::default(),

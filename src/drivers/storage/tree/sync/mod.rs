@@ -34,9 +34,9 @@ pub struct Batch {
     pub ends_pass: bool,
 }
 
-/// The receiving side.
+/// The receiving side: a directory that becomes equal to an [`Original`].
 #[derive(Debug)]
-pub struct Mirror(TreeWriter);
+pub struct TreeCopy(TreeWriter);
 
 /// The outcome of a [`Batch`].
 #[derive(Debug, Clone, Copy)]
@@ -46,7 +46,7 @@ pub struct Progress {
     pub ends_pass: bool,
 }
 
-impl Mirror {
+impl TreeCopy {
     /// `size` is that of the volume, if the directory is a file system of its own.
     pub fn new(directory: &Path, size: Option<Bytes>) -> io::Result<Self> {
         TreeWriter::for_volume(directory, size, Ownership::Exact).map(Self)
@@ -96,10 +96,10 @@ pub fn synchronize(from: &Path, to: &Path) -> io::Result<()> {
     while !present.next_batch()?.ends_pass {}
     let mut original = Original::at(from)?;
     present.into_inventory().iter().try_for_each(|part| original.learn(part))?;
-    let mut mirror = Mirror::new(to, None)?;
+    let mut target = TreeCopy::new(to, None)?;
     original.begin_pass(Timestamp(0), true)?;
-    while !original.copy_batch(&mut mirror)?.ends_pass {}
-    mirror.sync()
+    while !original.copy_batch(&mut target)?.ends_pass {}
+    target.sync()
 }
 
 impl Original {

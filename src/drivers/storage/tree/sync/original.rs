@@ -1,4 +1,4 @@
-//! The sending side of a mirror.
+//! The sending side of a sync.
 
 mod clones;
 
@@ -9,7 +9,7 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use mill_model::Timestamp;
-use mill_model::limits::{MIRROR_BATCH_BYTES, MIRROR_BLOCK_BYTES};
+use mill_model::limits::{TREE_SYNC_BATCH_BYTES, TREE_SYNC_BLOCK_BYTES};
 use mill_protos::v1 as pb;
 use pb::mirror_change::Kind as Change;
 use prost::Message as _;
@@ -18,11 +18,11 @@ use rustix::io::Errno;
 use sha2::{Digest as _, Sha256};
 
 use self::clones::Clones;
-use super::{Batch, Mirror, Progress, wire};
+use super::{Batch, Progress, TreeCopy, wire};
 use crate::tree::left_out::Version;
 use crate::tree::{ChangeTimes, Entry, Kind, LeftOutFiles, OpenEntry, Walk, at};
 
-const BLOCK: u64 = MIRROR_BLOCK_BYTES as u64;
+const BLOCK: u64 = TREE_SYNC_BLOCK_BYTES as u64;
 
 /// Age from which a change time is trusted. Some file systems keep whole seconds only.
 const SETTLED_SECONDS: u64 = 2;
@@ -138,7 +138,7 @@ impl Original {
     pub fn next_batch(&mut self) -> io::Result<Batch> {
         let (mut batch, mut bytes) = (pb::MirrorChanges::default(), 0);
         for _ in 0..STEPS_PER_BATCH {
-            let Some(pass) = self.pass.as_mut().filter(|_| bytes < MIRROR_BATCH_BYTES) else { break };
+            let Some(pass) = self.pass.as_mut().filter(|_| bytes < TREE_SYNC_BATCH_BYTES) else { break };
             let mut changes = vec![];
             if !pass.step(&mut self.known, &mut self.clones, &mut changes)? {
                 self.pass = None;
@@ -151,24 +151,24 @@ impl Original {
     }
 
     /// Applies the next changes to a copy on this machine. Bytes of cloned files aren't counted.
-    pub fn copy_batch(&mut self, mirror: &mut Mirror) -> io::Result<Progress> {
+    pub fn copy_batch(&mut self, target: &mut TreeCopy) -> io::Result<Progress> {
         let mut bytes = 0;
         for _ in 0..STEPS_PER_BATCH {
             let Some(pass) = self.pass.as_mut() else { break };
             let mut changes = vec![];
             let has_more = pass.step(&mut self.known, &mut self.clones, &mut changes)?;
             for change in changes {
-                bytes += mirror.apply_change(change)?;
+                bytes += target.apply_change(change)?;
             }
             // A cloned file has no known blocks. One that has some couldn't be cloned before.
             if let Some(open) = pass.file.as_ref().filter(|open| open.next == 0 && open.ahead.is_empty())
-                && mirror.0.clone_content(&open.file)?
+                && target.0.clone_content(&open.file)?
             {
                 self.known.extend(pass.file.take().map(|open| open.known));
             }
             if !has_more {
                 self.pass = None;
-                mirror.0.finish()?;
+                target.0.finish()?;
             }
         }
         Ok(Progress { bytes, ends_pass: self.pass.is_none() })
@@ -193,7 +193,7 @@ impl Original {
     pub fn into_inventory(self) -> Vec<Vec<u8>> {
         let (mut parts, mut part, mut bytes) = (vec![], pb::MirrorInventory::default(), 0);
         for CopiedEntry { path, is_directory, is_file, blocks, .. } in self.known {
-            let chunks = blocks.chunks(MIRROR_BATCH_BYTES / size_of::<BlockHash>());
+            let chunks = blocks.chunks(TREE_SYNC_BATCH_BYTES / size_of::<BlockHash>());
             for blocks in chunks.chain(blocks.is_empty().then_some(&[][..])) {
                 let entry = pb::MirroredEntry {
                     path: wire::path(&path),
@@ -203,7 +203,7 @@ impl Original {
                 };
                 bytes += entry.encoded_len();
                 part.entries.push(entry);
-                if bytes >= MIRROR_BATCH_BYTES {
+                if bytes >= TREE_SYNC_BATCH_BYTES {
                     parts.push(std::mem::take(&mut part).encode_to_vec());
                     bytes = 0;
                 }

@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use mill_drivers_system::files::has_reflinks;
-use mill_model::limits::MIRROR_BATCH_BYTES;
+use mill_model::limits::TREE_SYNC_BATCH_BYTES;
 use mill_protos::v1 as pb;
 use prost::Message as _;
 
@@ -68,7 +68,7 @@ impl Original {
         }
         let mut changes = vec![];
         for _ in 0..STEPS_PER_BATCH {
-            let is_full = changes.iter().map(Change::encoded_len).sum::<usize>() >= MIRROR_BATCH_BYTES;
+            let is_full = changes.iter().map(Change::encoded_len).sum::<usize>() >= TREE_SYNC_BATCH_BYTES;
             let Some(clone) = self.clones.unread.front_mut().filter(|_| !is_full) else { break };
             changes.extend(clone.entry.take().map(Change::Update));
             if !clone.file.step(&mut changes).map_err(at(&clone.file.known.path))?
