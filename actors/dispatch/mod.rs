@@ -97,7 +97,7 @@ impl Dispatch {
         let down = Arc::clone(&self.args.down.borrow());
         let runs = |id: &NodeId| {
             let known = cluster.nodes.get(id).filter(|_| !down.contains(id));
-            known.is_some_and(|node| node.is_member && node.facts.roles.is_secondary())
+            known.is_some_and(|node| node.is_member && node.facts.roles.is_worker())
         };
         for gone in self.nodes.extract_if(.., |node| !runs(node)) {
             ctx.stop_child(&format!("session-{gone}"));

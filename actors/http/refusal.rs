@@ -110,7 +110,7 @@ pub(super) fn rejected_write(rejected: &Rejected) -> ApiError {
         | Rejected::AddressTaken { .. }
         | Rejected::TooManyNodes
         | Rejected::MeshFull { .. }
-        | Rejected::LastPrimary(_)
+        | Rejected::LastManager(_)
         | Rejected::TooManyLabels => about_node(rejected),
         Rejected::NoSuchProject(_) | Rejected::NoSuchWorkload(_) => plain(Code::NotFound, SERVICES),
         Rejected::NoSuchDeploy(_)
@@ -257,7 +257,7 @@ fn about_node(rejected: &Rejected) -> ApiError {
             Code::Conflict,
             "give each machine its own address with `--advertise`; if that node is gone, remove it with `mill remove`",
         ),
-        Rejected::LastPrimary(_) => {
+        Rejected::LastManager(_) => {
             plain(Code::Conflict, "let another node join as a primary first, or keep this one")
         }
         Rejected::TooManyLabels => plain(Code::Conflict, "remove some labels: `mill node label NODE NAME-`"),

@@ -31,7 +31,7 @@ impl NodeKeys {
                     .keys_in_use
                     .send_modify(|used| used.ca.clone_from(&cluster.ca_certificate));
             }
-            // A primary is asked for a certificate.
+            // A manager is asked for a certificate.
             Ok(false) => {}
             Err(error) => {
                 let why = std::error::Error::source(&error).map(ToString::to_string);
@@ -48,9 +48,9 @@ impl NodeKeys {
             show(&self.node, &before);
             return Ok(true);
         }
-        let is_primary =
-            cluster.nodes.get(&self.node.identity.node).is_none_or(|node| node.facts.roles.is_primary());
-        if !is_primary && cluster.keys.ca_key.is_some() {
+        let is_manager =
+            cluster.nodes.get(&self.node.identity.node).is_none_or(|node| node.facts.roles.is_manager());
+        if !is_manager && cluster.keys.ca_key.is_some() {
             self.request_certificate(ctx)?;
             return Ok(false);
         }
@@ -69,7 +69,7 @@ impl NodeKeys {
         }
         if self.node.home.adopt_ca(&cluster.ca_certificate)? {
             info!("the cluster's CA has changed");
-            if renew(&self.node)? == Renewal::NeedsPrimary {
+            if renew(&self.node)? == Renewal::NeedsManager {
                 self.request_certificate(ctx)?;
             }
         }

@@ -27,7 +27,7 @@ use crate::member::MemberContext;
 pub(super) enum Renewal {
     Done,
     /// This node doesn't have the CA's key.
-    NeedsPrimary,
+    NeedsManager,
 }
 
 pub(super) fn renew_if_due(node: &MemberContext) -> Result<Renewal, RenewalError> {
@@ -46,7 +46,7 @@ pub(super) fn renew_if_due(node: &MemberContext) -> Result<Renewal, RenewalError
 pub(super) fn renew(node: &MemberContext) -> Result<Renewal, RenewalError> {
     let keys = node.home.keys()?;
     if keys.ca_key.is_none() {
-        return Ok(Renewal::NeedsPrimary);
+        return Ok(Renewal::NeedsManager);
     }
     let addresses = [node.identity.advertise, node.identity.address()];
     let subject = Subject { node: node.identity.node, name: SERVER_NAME, addresses: &addresses };

@@ -52,7 +52,7 @@ pub enum Msg {
     },
     /// It may be time for a new certificate.
     LookAtCertificate,
-    /// A primary has signed a certificate for this node.
+    /// A manager has signed a certificate for this node.
     Signed(Result<SignResponse, TaskPanicked>),
     /// All others know this node's next key of the mesh.
     UseNextKey,
@@ -89,7 +89,7 @@ pub struct NodeKeys {
     node: Arc<MemberContext>,
     /// Time until the certificate is looked at again.
     look: Option<TimerHandle>,
-    /// Request to a primary for a certificate.
+    /// Request to a manager for a certificate.
     signing: Option<TaskHandle>,
     /// TLS keys of the nodes, as the connections know them.
     pins: BTreeMap<NodeId, TlsKeyPin>,
@@ -159,7 +159,7 @@ impl NodeKeys {
         self.follow_keys(ctx);
         let renewed = certificate::renew_if_due(&self.node).and_then(|renewal| match renewal {
             Renewal::Done => Ok(()),
-            Renewal::NeedsPrimary => self.request_certificate(ctx),
+            Renewal::NeedsManager => self.request_certificate(ctx),
         });
         if let Err(error) = renewed {
             let why = std::error::Error::source(&error).map(ToString::to_string);

@@ -63,9 +63,9 @@ fn new_ca(
     Ok(CaRotation { certificate: next.certificate, sealed_key, retiring })
 }
 
-/// Returns the public keys of the nodes that can decrypt: all nodes, or only the primaries.
-fn mesh_keys(cluster: &Cluster, primaries_only: bool) -> Result<Vec<MeshPublicKey>, RenewalError> {
-    let nodes = cluster.nodes.values().filter(|node| !primaries_only || node.facts.roles.is_primary());
+/// Returns the public keys of the nodes that can decrypt: all nodes, or only the managers.
+fn mesh_keys(cluster: &Cluster, managers_only: bool) -> Result<Vec<MeshPublicKey>, RenewalError> {
+    let nodes = cluster.nodes.values().filter(|node| !managers_only || node.facts.roles.is_manager());
     let mut keys = vec![];
     for node in nodes {
         if node.facts.mesh_keys.is_empty() {

@@ -1,7 +1,7 @@
-//! Has primaries sign the certificates of nodes that only run containers and so don't have the CA's key.
+//! Has managers sign the certificates of nodes that only run containers and so don't have the CA's key.
 //!
 //! # Why
-//! A primary signs for the node that asks, which the connection has proved, and for the TLS key and the addresses that the state
+//! A manager signs for the node that asks, which the connection has proved, and for the TLS key and the addresses that the state
 //! has of it. So such a node can't get a certificate for anything else.
 
 use std::sync::Arc;
@@ -64,7 +64,7 @@ impl Certificates for SigningService {
 }
 
 impl NodeKeys {
-    /// Has a primary sign a certificate, unless one is about to.
+    /// Has a manager sign a certificate, unless one is about to.
     pub(super) fn request_certificate(&mut self, ctx: &ActorContext<Self>) -> Result<(), RenewalError> {
         if self.signing.is_some() {
             return Ok(());
@@ -76,7 +76,7 @@ impl NodeKeys {
         Ok(())
     }
 
-    /// Takes a certificate that a primary has signed into use.
+    /// Takes a certificate that a manager has signed into use.
     pub(super) fn signed(&mut self, ctx: &ActorContext<Self>, signed: v1::SignResponse) {
         self.signing = None;
         let v1::SignResponse { certificate, ca_certificate } = signed;
@@ -92,12 +92,12 @@ impl NodeKeys {
     }
 }
 
-/// Asks one primary after the other until one signs by the present CA.
+/// Asks one manager after the other until one signs by the present CA.
 async fn request(node: &MemberContext, key: &TlsPublicKey) -> v1::SignResponse {
     let MemberContext { peers, timings, identity, .. } = node;
     for round in 0_usize.. {
         let state = node.cluster();
-        let others = state.nodes.values().filter(|other| other.is_member && other.facts.roles.is_primary());
+        let others = state.nodes.values().filter(|other| other.is_member && other.facts.roles.is_manager());
         let others: Vec<NodeId> =
             others.map(|other| other.facts.id).filter(|id| *id != identity.node).collect();
         let next = round.checked_rem(others.len()).and_then(|next| others.get(next));

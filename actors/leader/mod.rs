@@ -249,7 +249,7 @@ impl Leader {
     fn look_for_absences(&mut self, cluster: &Cluster) {
         let runs = |node: &NodeId| {
             let known = cluster.nodes.get(node);
-            known.is_some_and(|node| node.is_member && node.facts.roles.is_secondary())
+            known.is_some_and(|node| node.is_member && node.facts.roles.is_worker())
         };
         let open = self.open.borrow().clone();
         self.with_session.update(open.iter().copied());

@@ -13,7 +13,7 @@ pub const LIST: Endpoint<(), (), Vec<Certificate>> =
 pub const ROTATE_CA: Endpoint<(), RotateCa, RotatedCa> =
     Endpoint::post("/v1/certs/rotate-ca", "Rotate the cluster's CA; the old CA stays trusted temporarily")
         .access(Access::Admin)
-        .answerer(Answerer::Primary);
+        .answerer(Answerer::Manager);
 
 pub(crate) const ROUTES: &[Route] = &[LIST.route, ROTATE_CA.route];
 

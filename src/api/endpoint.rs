@@ -66,8 +66,8 @@ pub enum Answerer {
     Any,
     /// The route is about a machine, which `node=` in the query names.
     Named,
-    /// The answer needs the CA's key, which only primaries have.
-    Primary,
+    /// The answer needs the CA's key, which only managers have.
+    Manager,
 }
 
 /// A value that is sent as JSON or as a query.

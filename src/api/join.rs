@@ -18,7 +18,7 @@ pub const ADMIT: Endpoint<(), JoinRequest, Admitted> =
     Endpoint::post("/v1/join", "Admit a machine to the cluster")
         .access(Access::Join)
         .effect(Effect::Write)
-        .answerer(Answerer::Primary);
+        .answerer(Answerer::Manager);
 pub const JOIN: Endpoint<(), JoinCluster, JoinedCluster> =
     Endpoint::post("/v1/daemon/join", "Join this machine to a cluster")
         .access(Access::Local)

@@ -40,7 +40,7 @@ pub enum MoveError {
 /// # Errors
 /// The state is of no cluster, or refuses the node.
 pub fn move_to(mut cluster: Cluster, new: Admission, now: Timestamp) -> Result<(Cluster, NodeId), MoveError> {
-    let votes = |node: &&Node| node.is_member && node.facts.roles.is_primary();
+    let votes = |node: &&Node| node.is_member && node.facts.roles.is_manager();
     let last = cluster.nodes.values().find(votes).map(|node| node.facts.clone()).ok_or(MoveError::Nothing)?;
     let others: Vec<NodeId> = cluster.nodes.keys().copied().filter(|node| *node != last.id).collect();
     let now = now.max(cluster.time);

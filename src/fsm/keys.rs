@@ -1,6 +1,6 @@
 //! The keys that nodes share: the cluster key, which encrypts secrets and gossip, and the key of the CA.
 //!
-//! Every node has the cluster key, and every primary the CA's. So removing a node marks them as due
+//! Every node has the cluster key, and every manager the CA's. So removing a node marks them as due
 //! ([`SharedKeys::cluster_key_due`]). The leader then makes new ones and proposes [`crate::Command::RotateKeys`], and after it
 //! [`crate::Command::ResealValues`] until no value is encrypted with the old cluster key.
 //!
@@ -33,7 +33,7 @@ pub struct SharedKeys {
     pub ca_due: bool,
     /// `None`: the cluster key is the first one, which nodes were given when they joined.
     pub cluster_key: Option<SealedClusterKey>,
-    /// The key of the CA and those of retiring ones, encrypted for each primary. `None`: see [`Cluster::ca_key`].
+    /// The key of the CA and those of retiring ones, encrypted for each manager. `None`: see [`Cluster::ca_key`].
     pub ca_key: Option<Arc<[u8]>>,
     /// True if some values are still encrypted with the previous cluster key.
     pub reseals: bool,
@@ -69,7 +69,7 @@ pub struct KeyRotation {
 pub struct CaRotation {
     /// Its certificate, PEM.
     pub certificate: String,
-    /// Its key and those of retiring CAs, encrypted for each primary.
+    /// Its key and those of retiring CAs, encrypted for each manager.
     pub sealed_key: Vec<u8>,
     /// All CAs that clients may trust besides, newest first.
     pub retiring: Vec<RetiringCa>,
@@ -124,16 +124,16 @@ impl Cluster {
         for (id, node) in &self.nodes {
             let facts = &node.facts;
             digest.update(id.0.to_be_bytes());
-            digest.update([u8::from(facts.roles.is_primary())]);
+            digest.update([u8::from(facts.roles.is_manager())]);
             facts.mesh_keys.iter().for_each(|key| digest.update(key.as_bytes()));
         }
         digest.finalize().into()
     }
 
-    /// Returns true if a node has the key of the present CA, or could have it. Secondaries never had the key of a CA
-    /// that was made for primaries only.
+    /// Returns true if a node has the key of the present CA, or could have it. Workers never had the key of a CA
+    /// that was made for managers only.
     pub fn knows_ca_key(&self, node: &Node) -> bool {
-        node.facts.roles.is_primary() || self.keys.ca_key.is_none()
+        node.facts.roles.is_manager() || self.keys.ca_key.is_none()
     }
 
     /// Marks the keys that a node has as due for replacement. Below level 6 no node could replace them.

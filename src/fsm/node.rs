@@ -66,7 +66,7 @@ impl Node {
 
     /// Returns true if the node may get work, as far as the state knows.
     pub const fn takes_work(&self) -> bool {
-        self.is_member && !self.drains && self.facts.roles.is_secondary()
+        self.is_member && !self.drains && self.facts.roles.is_worker()
     }
 }
 

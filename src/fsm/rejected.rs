@@ -39,7 +39,7 @@ pub enum Rejected {
     MeshFull { mesh: ipnet::Ipv4Net },
     /// No node would be left to take part in consensus.
     #[error("`{0}` is the last primary node")]
-    LastPrimary(NodeName),
+    LastManager(NodeName),
     /// More labels than are useful for choosing nodes.
     #[error("a node has at most {} labels", limits::LABELS_PER_NODE_MAX)]
     TooManyLabels,

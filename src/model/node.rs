@@ -87,13 +87,15 @@ pub fn device_kind(device: &str) -> &str {
 }
 
 /// Roles of a node in the cluster: at least one of the two.
+///
+/// Flags, files and the API call them `primary` and `secondary`. In the code, those words are the two sides of a volume's mirror.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub enum Roles {
     /// Takes part in consensus, runs no containers.
-    Primary,
+    Manager,
     /// Runs containers; has the state, without a vote on it.
-    Secondary,
+    Worker,
     Both,
 }
 
@@ -105,12 +107,12 @@ impl Default for Roles {
 }
 
 impl Roles {
-    pub const fn is_primary(self) -> bool {
-        matches!(self, Self::Primary | Self::Both)
+    pub const fn is_manager(self) -> bool {
+        matches!(self, Self::Manager | Self::Both)
     }
 
-    pub const fn is_secondary(self) -> bool {
-        matches!(self, Self::Secondary | Self::Both)
+    pub const fn is_worker(self) -> bool {
+        matches!(self, Self::Worker | Self::Both)
     }
 }
 
@@ -122,18 +124,18 @@ pub struct RolesError;
 impl FromStr for Roles {
     type Err = RolesError;
     fn from_str(text: &str) -> Result<Self, RolesError> {
-        let (mut primary, mut secondary) = (false, false);
+        let (mut manager, mut worker) = (false, false);
         for word in text.split(',') {
             match word.trim() {
-                "primary" => primary = true,
-                "secondary" => secondary = true,
+                "primary" => manager = true,
+                "secondary" => worker = true,
                 _ => return Err(RolesError),
             }
         }
-        match (primary, secondary) {
+        match (manager, worker) {
             (true, true) => Ok(Self::Both),
-            (true, false) => Ok(Self::Primary),
-            (false, true) => Ok(Self::Secondary),
+            (true, false) => Ok(Self::Manager),
+            (false, true) => Ok(Self::Worker),
             (false, false) => Err(RolesError),
         }
     }
@@ -142,8 +144,8 @@ impl FromStr for Roles {
 impl fmt::Display for Roles {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
-            Self::Primary => "primary",
-            Self::Secondary => "secondary",
+            Self::Manager => "primary",
+            Self::Worker => "secondary",
             Self::Both => "primary,secondary",
         })
     }
@@ -290,7 +292,7 @@ mod tests {
 
     #[test]
     fn roles_read_back_what_they_print_and_one_is_needed() {
-        for roles in [Roles::Primary, Roles::Secondary, Roles::Both] {
+        for roles in [Roles::Manager, Roles::Worker, Roles::Both] {
             assert_eq!(roles.to_string().parse(), Ok(roles));
         }
         assert_eq!("secondary, primary".parse(), Ok(Roles::Both));

@@ -13,18 +13,18 @@ use crate::request::{NodeView, Request, VolumeSite};
 pub struct NodeAttributes<'a> {
     pub name: &'a NodeName,
     pub labels: &'a Labels,
-    pub is_primary: bool,
+    pub is_manager: bool,
 }
 
 impl NodeView<'_> {
     pub const fn attributes(&self) -> NodeAttributes<'_> {
-        NodeAttributes { name: self.name, labels: self.labels, is_primary: self.is_primary }
+        NodeAttributes { name: self.name, labels: self.labels, is_manager: self.is_manager }
     }
 }
 
 /// Returns the first constraint that a node doesn't meet.
 pub fn excluded(node: NodeAttributes<'_>, place: &[Place]) -> Option<NodeMismatch> {
-    let NodeAttributes { name: own, labels, is_primary } = node;
+    let NodeAttributes { name: own, labels, is_manager } = node;
     place.iter().find_map(|place| match place {
         Place::Label { label, is } => {
             let value = labels.get(label.as_str());
@@ -39,7 +39,7 @@ pub fn excluded(node: NodeAttributes<'_>, place: &[Place]) -> Option<NodeMismatc
             Some(NodeMismatch::ForbiddenLabel { label: label.clone(), value: value.clone() })
         }
         Place::NotNode { name } => (name == own).then_some(NodeMismatch::ForbiddenNode),
-        Place::Primary { is } => (*is != is_primary).then_some(NodeMismatch::Role { is_primary }),
+        Place::Primary { is } => (*is != is_manager).then_some(NodeMismatch::Role { is_manager }),
         Place::Spread { .. } | Place::MaxPerNode { .. } | Place::Beside { .. } | Place::ApartFrom { .. } => {
             None
         }

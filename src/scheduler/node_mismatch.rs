@@ -18,7 +18,7 @@ pub enum NodeUnavailable {
     /// It is being emptied.
     Draining,
     /// It takes part in consensus and runs no containers.
-    Primary,
+    Manager,
     /// It doesn't answer, and was given up.
     Down,
 }
@@ -43,7 +43,7 @@ pub enum NodeMismatch {
     /// A constraint forbids it by name.
     ForbiddenNode,
     /// A constraint asks for the other role.
-    Role { is_primary: bool },
+    Role { is_manager: bool },
     /// It has as many replicas of the service as a node may have.
     MaxPerNode { max: u32 },
     /// It has a service that must stay apart from the replica.
@@ -100,7 +100,7 @@ impl fmt::Display for NodeMismatch {
             Self::Unready(NodeUnavailable::Joining) => f.write_str("is still joining"),
             Self::Unready(NodeUnavailable::Draining) => f.write_str("is draining"),
             Self::Unready(NodeUnavailable::Down) => f.write_str("is down"),
-            Self::Unready(NodeUnavailable::Primary) => {
+            Self::Unready(NodeUnavailable::Manager) => {
                 f.write_str("is a primary only, and runs no containers")
             }
             Self::Label { label, wanted, value: None } => write!(f, "has no label {label}, {wanted} wanted"),
@@ -122,10 +122,10 @@ impl fmt::Display for NodeMismatch {
                 write!(f, "its label {label} is {value}, which a constraint excludes")
             }
             Self::ForbiddenNode => f.write_str("a constraint excludes it by name"),
-            Self::Role { is_primary: true } => {
+            Self::Role { is_manager: true } => {
                 f.write_str("is a primary (manager), and a constraint asks for a worker")
             }
-            Self::Role { is_primary: false } => {
+            Self::Role { is_manager: false } => {
                 f.write_str("isn't a primary (manager), which a constraint asks for")
             }
             Self::MaxPerNode { max } => {
@@ -196,7 +196,7 @@ impl Unplaceable {
                 "add a node, or write `apart-from` on {name}, whose update then leaves one free; `mill volume move` parts two volumes"
             )),
             NodeMismatch::NoCompanion { name } => Some(format!("start {name}, make room on its node, or remove `beside`")),
-            NodeMismatch::Role { is_primary: true } => {
+            NodeMismatch::Role { is_manager: true } => {
                 Some("remove the constraint, or add a node with `--role secondary`; by default every node is a primary".to_owned())
             }
             _ => None,

@@ -21,7 +21,7 @@ pub struct NodeView<'a> {
     /// Labels that operators gave to the node.
     pub labels: &'a Labels,
     /// True if it has the role `primary`.
-    pub is_primary: bool,
+    pub is_manager: bool,
     /// Reason for which the node gets no replicas. `None` if it gets replicas.
     pub unready: Option<NodeUnavailable>,
     /// All that it has.

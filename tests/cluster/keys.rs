@@ -176,8 +176,8 @@ async fn node_that_only_runs_containers_has_no_ca_key_and_gets_certificates_all_
     for (number, by) in [(1, 0), (2, 0), (3, 2)] {
         town.machines[number].start().await;
         let mut invitation = town.invitation(by).await;
-        // The last one asks the third, which can't sign: a primary answers instead.
-        invitation.roles = if number == 1 { Roles::Both } else { Roles::Secondary };
+        // The last one asks the third, which can't sign: a manager answers instead.
+        invitation.roles = if number == 1 { Roles::Both } else { Roles::Worker };
         town.machines[number].api().join_cluster(&invitation).await.unwrap();
     }
     town.agrees().await;

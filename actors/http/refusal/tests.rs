@@ -22,7 +22,7 @@ fn every_rejection() -> Vec<(Rejected, Code)> {
         (Rejected::AddressTaken { address: [10, 0, 0, 1].into(), node: node() }, Code::Conflict),
         (Rejected::TooManyNodes, Code::Conflict),
         (Rejected::MeshFull { mesh: mill_model::networks::MESH }, Code::Conflict),
-        (Rejected::LastPrimary("n".parse().unwrap()), Code::Conflict),
+        (Rejected::LastManager("n".parse().unwrap()), Code::Conflict),
         (Rejected::TooManyLabels, Code::Conflict),
         (Rejected::NoSuchProject("shop".parse().unwrap()), Code::NotFound),
         (Rejected::NoSuchWorkload("web".parse().unwrap()), Code::NotFound),

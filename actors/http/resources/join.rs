@@ -69,7 +69,7 @@ async fn join(Call { server, caller, .. }: Call, request: JoinRequest) -> Answer
     let shared = newest_keys(&server, shared).await?;
     // A node that only runs containers needs no key that signs certificates.
     let certificate =
-        match tls_key.filter(|_| cluster.level >= ROTATED_KEYS && !node.facts.roles.is_primary()) {
+        match tls_key.filter(|_| cluster.level >= ROTATED_KEYS && !node.facts.roles.is_manager()) {
             Some(key) => Some(sign(&server, &shared, &key, node)?),
             None => None,
         };

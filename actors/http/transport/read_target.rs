@@ -18,7 +18,7 @@ pub(super) struct ReadTarget {
     node: Option<NodeName>,
     /// True if the leader is asked first. This costs the cluster work, so it needs a token on every route.
     pub(super) is_consistent: bool,
-    /// True if only a primary can answer, because the key of the CA is needed.
+    /// True if only a manager can answer, because the key of the CA is needed.
     needs_ca_key: bool,
 }
 
@@ -29,7 +29,7 @@ impl ReadTarget {
     /// One makes no sense.
     pub(super) fn take(route: Option<&Route>, parts: &mut Parts) -> Result<Self, ApiError> {
         let is = |answerer| route.is_some_and(|route| route.answerer == answerer);
-        let mut answerer = Self { needs_ca_key: is(Answerer::Primary), ..Self::default() };
+        let mut answerer = Self { needs_ca_key: is(Answerer::Manager), ..Self::default() };
         let Some(query) = parts.uri.query().map(str::to_owned) else { return Ok(answerer) };
         let mut rest = vec![];
         for word in query.split('&') {
@@ -61,7 +61,7 @@ impl ReadTarget {
             server.catch_up().await?;
         }
         if self.needs_ca_key {
-            return Ok(server.primary_instead());
+            return Ok(server.manager_instead());
         }
         let Some(name) = self.node.filter(|name| *name != server.node_name()) else { return Ok(None) };
         Ok(Some(lookup::node(&server.cluster(), &name)?.facts.id))
@@ -73,12 +73,12 @@ fn wrong(word: &str, error: &dyn std::error::Error) -> ApiError {
 }
 
 impl Server {
-    /// A primary that is up, if this node is none; `None`: it is one, or there is none.
-    fn primary_instead(&self) -> Option<NodeId> {
+    /// A manager that is up, if this node is none; `None`: it is one, or there is none.
+    fn manager_instead(&self) -> Option<NodeId> {
         let (cluster, here, down) = (self.cluster(), self.node_name(), self.down());
-        cluster.node_named(&here).filter(|node| !node.facts.roles.is_primary())?;
-        let is_primary = |node: &&mill_fsm::Node| node.is_member && node.facts.roles.is_primary();
-        let up = cluster.nodes.values().filter(is_primary).map(|node| node.facts.id);
+        cluster.node_named(&here).filter(|node| !node.facts.roles.is_manager())?;
+        let is_manager = |node: &&mill_fsm::Node| node.is_member && node.facts.roles.is_manager();
+        let up = cluster.nodes.values().filter(is_manager).map(|node| node.facts.id);
         up.into_iter().find(|node| !down.contains(node))
     }
 

@@ -195,7 +195,7 @@ fn a_voter_is_not_made_of_a_learner_that_is_away() {
 }
 
 /// A cluster whose leader has one more learner, the fourth; and that leader.
-fn with_a_standby(seed: u64, before: &[u64]) -> (Cluster, u64) {
+fn with_a_spare(seed: u64, before: &[u64]) -> (Cluster, u64) {
     let mut cluster = Cluster::new(seed, before);
     let leader = cluster.elect();
     cluster.machine(leader).change(&Change { add: ids(&[4]), ..Change::default() }).unwrap();
@@ -206,7 +206,7 @@ fn with_a_standby(seed: u64, before: &[u64]) -> (Cluster, u64) {
 
 #[test]
 fn a_learner_that_hears_of_no_leader_for_long_knows_of_none() {
-    let (mut cluster, leader) = with_a_standby(6, &[1, 2, 3]);
+    let (mut cluster, leader) = with_a_spare(6, &[1, 2, 3]);
     assert_eq!(cluster.machine(4).leader(), Some(leader));
     cluster.cut.insert(4);
     (0..40).for_each(|_| cluster.tick());
@@ -233,7 +233,7 @@ fn replace(gone: u64) -> Change {
 #[test]
 fn a_leader_that_is_taken_out_hands_over_and_may_be_switched_off_when_most_know() {
     for before in [&[1, 2, 3][..], &[1]] {
-        let (mut cluster, leader) = with_a_standby(8, before);
+        let (mut cluster, leader) = with_a_spare(8, before);
         let after =
             voters(&[before, &[4]].concat().into_iter().filter(|id| *id != leader).collect::<Vec<_>>());
         cluster.machine(leader).change(&replace(leader)).unwrap();
@@ -251,7 +251,7 @@ fn a_leader_that_is_taken_out_hands_over_and_may_be_switched_off_when_most_know(
 
 #[test]
 fn a_leader_that_commits_its_own_end_leaves_it_to_others() {
-    let (mut cluster, leader) = with_a_standby(4, &[1, 2, 3]);
+    let (mut cluster, leader) = with_a_spare(4, &[1, 2, 3]);
     let gone = leader % 3 + 1;
     cluster.machine(leader).change(&replace(gone)).unwrap();
     cluster.settle();

@@ -24,7 +24,7 @@ pub(super) fn views_without<'a>(
         id: node.facts.id,
         name: &node.facts.name,
         labels: &node.labels,
-        is_primary: node.facts.roles.is_primary(),
+        is_manager: node.facts.roles.is_manager(),
         unready: match down.contains(&node.facts.id) {
             true => Some(NodeUnavailable::Down),
             false => unready(node),
@@ -54,7 +54,7 @@ fn unready(node: &Node) -> Option<NodeUnavailable> {
         true => None,
         false if !node.is_member => Some(NodeUnavailable::Joining),
         false if node.drains => Some(NodeUnavailable::Draining),
-        false => Some(NodeUnavailable::Primary),
+        false => Some(NodeUnavailable::Manager),
     }
 }
 
@@ -71,6 +71,6 @@ pub(super) fn give_back(nodes: &mut [NodeView<'_>], alloc: &Alloc) {
 
 /// Returns true if a node meets the constraints on its name, labels and role.
 pub fn meets_constraints(node: &Node, place: &[Place]) -> bool {
-    let is_primary = node.facts.roles.is_primary();
-    excluded(NodeAttributes { name: &node.facts.name, labels: &node.labels, is_primary }, place).is_none()
+    let is_manager = node.facts.roles.is_manager();
+    excluded(NodeAttributes { name: &node.facts.name, labels: &node.labels, is_manager }, place).is_none()
 }

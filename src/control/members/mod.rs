@@ -8,21 +8,21 @@
 //!
 //! # The rules
 //! - Every admitted machine gets the log, as a learner. A removed machine leaves.
-//! - Up to five primaries vote, always an odd number: the fourth is a standby until there is a fifth.
+//! - Up to five managers vote, always an odd number: the fourth is a spare until there is a fifth.
 //! - A learner votes once it is a member, has caught up and is up.
-//! - A standby replaces a voter that is down for long, is being drained, or is no longer a primary.
+//! - A spare replaces a voter that is down for long, is being drained, or is no longer a manager.
 //! - No change reduces the number of voters that may fail.
 //! - A free seat goes to the zone with the fewest. Once zones are in use, a voter also gives up its seat for that, and the voters
 //!   don't become five if that gives a zone the majority.
 //! - The voters don't change while most of them are down. The entry would be committed only when they are back.
-//! - The seat of a removed voter waits for a primary that is about to catch up, such as a wiped machine that comes
+//! - The seat of a removed voter waits for a manager that is about to catch up, such as a wiped machine that comes
 //!   back under another id. Without any, the fourth or the second voter gives up its seat too.
 //! - A node isn't removed if the voters that are up would be no majority without it: see [`may_remove`] and
 //!   [`RemovalQuorum`].
 //!
 //! # Why
 //! - **Odd**: four voters survive no more failures than three, and each commit waits for more disks.
-//! - **An absent voter isn't simply removed** if there is no standby for it. Three voters with one absent lose data
+//! - **An absent voter isn't simply removed** if there is no spare for it. Three voters with one absent lose data
 //!   only if two disks fail at once; a single voter would lose it with one disk. But five voters with two absent
 //!   become the three that are up, since these survive another failure.
 //! - **Learners first, in separate changes**: adding them can't fail, while changes of voters may have to wait.
@@ -130,7 +130,7 @@ enum Rank {
     /// A voter that is away, for a moment perhaps.
     Away,
     /// Has caught up and doesn't vote.
-    Standby,
+    Spare,
     /// A voter that is being drained: its operator is about to switch it off.
     Draining,
     /// A voter that is down for long.
@@ -197,7 +197,7 @@ impl MembershipInput<'_> {
         let mut ranked: Vec<(Rank, &Node)> = vec![];
         loop {
             let order = |(rank, node): &(Rank, &Node)| {
-                let class = if balances_zones { Rank::Standby.max(*rank) } else { *rank };
+                let class = if balances_zones { Rank::Spare.max(*rank) } else { *rank };
                 let seats = |zone| ranked.iter().filter(|(_, other)| other.zone() == Some(zone)).count();
                 (class, *rank != Rank::Leader, node.zone().map_or(usize::MAX, seats), *rank, node.facts.id)
             };
@@ -225,7 +225,7 @@ impl MembershipInput<'_> {
             (true, Some(_)) => Some(Rank::Away),
             (true, None) if id == self.leader => Some(Rank::Leader),
             (true, None) => Some(Rank::Voter),
-            (false, None) if self.has_caught_up(id) && !self.drains(node) => Some(Rank::Standby),
+            (false, None) if self.has_caught_up(id) && !self.drains(node) => Some(Rank::Spare),
             (false, _) => None,
         }
     }
@@ -271,13 +271,13 @@ impl MembershipInput<'_> {
         voters.map(|(_, since)| self.lost_at(*since)).filter(|at| *at > self.now).min()
     }
 
-    /// Returns true if a primary is about to catch up. One that never does is removed again.
+    /// Returns true if a manager is about to catch up. One that never does is removed again.
     fn awaits_a_learner(&self) -> bool {
         let awaited = |node: &Node| {
             let id = node.facts.id;
             let learns = self.members.learners.contains(&id.0) && !self.down.contains_key(&id);
             let ready = node.is_member && self.has_caught_up(id);
-            learns && node.facts.roles.is_primary() && !ready
+            learns && node.facts.roles.is_manager() && !ready
         };
         self.cluster.nodes.values().any(awaited)
     }
@@ -292,7 +292,7 @@ fn has_dominant_zone<'a>(voters: impl Iterator<Item = &'a Node>) -> bool {
 
 /// Returns true if the state allows the node to vote.
 const fn may_vote(node: &Node) -> bool {
-    node.is_member && node.facts.roles.is_primary()
+    node.is_member && node.facts.roles.is_manager()
 }
 
 /// Returns the number of `up` voters that may fail before they are no majority of `all`.

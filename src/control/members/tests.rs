@@ -65,10 +65,10 @@ impl World {
         world
     }
 
-    /// As many primaries that have caught up, and all that was due with them done.
-    fn of(primaries: u64) -> Self {
+    /// As many managers that have caught up, and all that was due with them done.
+    fn of(managers: u64) -> Self {
         let mut world = Self::new();
-        for _ in 1..primaries {
+        for _ in 1..managers {
             world.join(Roles::Both);
         }
         world.settle();
@@ -157,7 +157,7 @@ impl World {
     fn may_fail(&self, members: &Membership) -> i64 {
         let there = |id: &&u64| {
             let node = self.cluster.nodes.get(&NodeId(**id));
-            node.is_some_and(|node| node.is_member && node.facts.roles.is_primary()) && self.is_up(**id)
+            node.is_some_and(|node| node.is_member && node.facts.roles.is_manager()) && self.is_up(**id)
         };
         let majority = members.voters.len() / 2 + 1;
         i64::try_from(members.voters.iter().filter(there).count()).unwrap() - i64::try_from(majority).unwrap()
@@ -176,7 +176,7 @@ impl World {
         let worse = self.may_fail(&after) < self.may_fail(&self.members).max(0);
         assert!(after.voters == self.members.voters || !worse, "{change:?} {:?}", self.members);
         for id in &change.promote {
-            assert!(self.cluster.nodes[&NodeId(*id)].facts.roles.is_primary() && self.is_up(*id));
+            assert!(self.cluster.nodes[&NodeId(*id)].facts.roles.is_manager() && self.is_up(*id));
         }
         if after.voters != self.members.voters {
             after.outgoing.clone_from(&self.members.voters);
@@ -211,25 +211,25 @@ impl World {
 
 #[test]
 fn as_many_vote_as_are_odd_and_five_at_most() {
-    for (primaries, voting) in [(1, 1), (2, 1), (3, 3), (4, 3), (5, 5), (6, 5), (9, 5)] {
-        let world = World::of(primaries);
-        assert_eq!(world.members.voters, (1..=voting).collect(), "{primaries} primaries");
-        assert_eq!(world.members.learners, (voting + 1..=primaries).collect());
+    for (managers, voting) in [(1, 1), (2, 1), (3, 3), (4, 3), (5, 5), (6, 5), (9, 5)] {
+        let world = World::of(managers);
+        assert_eq!(world.members.voters, (1..=voting).collect(), "{managers} primaries");
+        assert_eq!(world.members.learners, (voting + 1..=managers).collect());
         assert_eq!(world.advice(1), MembershipDecision::default(), "nothing is left to do");
     }
 }
 
 #[test]
-fn secondaries_and_who_is_not_there_yet_have_the_log_and_no_vote() {
+fn workers_and_who_is_not_there_yet_have_the_log_and_no_vote() {
     let mut world = World::of(2);
-    world.join(Roles::Secondary);
+    world.join(Roles::Worker);
     world.settle();
     assert_eq!((&world.members.voters, &world.members.learners), (&ids(&[1]), &ids(&[2, 3])));
-    let late = world.admit(Roles::Primary);
+    let late = world.admit(Roles::Manager);
     world.settle();
     assert_eq!(world.members.learners, ids(&[2, 3, late]));
     assert!(world.advice(1).wake.is_some(), "no event tells when it has caught up");
-    world.register(late, Roles::Primary);
+    world.register(late, Roles::Manager);
     for (matched, votes) in [(0, false), (world.last - CAUGHT_UP_WITHIN - 1, false), (world.last, true)] {
         world.matched.insert(late, matched);
         world.settle();
@@ -238,7 +238,7 @@ fn secondaries_and_who_is_not_there_yet_have_the_log_and_no_vote() {
 }
 
 #[test]
-fn a_voter_that_is_down_for_long_gives_its_vote_to_a_standby_and_comes_back_as_one() {
+fn a_voter_that_is_down_for_long_gives_its_vote_to_a_spare_and_comes_back_as_one() {
     let mut world = World::of(4);
     world.fails(2);
     world.settle();
@@ -350,7 +350,7 @@ enum Event {
 }
 
 fn roles() -> impl Strategy<Value = Roles> {
-    prop_oneof![4 => Just(Roles::Both), 1 => Just(Roles::Primary), 1 => Just(Roles::Secondary)]
+    prop_oneof![4 => Just(Roles::Both), 1 => Just(Roles::Manager), 1 => Just(Roles::Worker)]
 }
 
 fn event() -> impl Strategy<Value = Event> {
@@ -398,7 +398,7 @@ impl World {
                 let others = nodes.iter().filter(|id| **id != node(which));
                 let votes = |id: &u64| may_vote(&self.cluster.nodes[&NodeId(*id)]);
                 if self.cluster.nodes[&NodeId(node(which))].is_member
-                    && (roles.is_primary() || others.filter(|id| votes(id)).count() > 0)
+                    && (roles.is_manager() || others.filter(|id| votes(id)).count() > 0)
                 {
                     self.register(node(which), *roles);
                 }
@@ -451,8 +451,8 @@ proptest! {
             world.happens(event);
         }
         world.calm();
-        let primaries = world.cluster.nodes.values().filter(|node| may_vote(node));
-        let (draining, others): (Vec<_>, Vec<_>) = primaries.partition(|node| node.drains);
+        let managers = world.cluster.nodes.values().filter(|node| may_vote(node));
+        let (draining, others): (Vec<_>, Vec<_>) = managers.partition(|node| node.drains);
         let voters = &world.members.voters;
         prop_assert!(!voters.len().is_multiple_of(2));
         prop_assert!(voters.len() + 2 > others.len().min(VOTERS_MAX), "{} of {}", voters.len(), others.len());

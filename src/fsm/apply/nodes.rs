@@ -196,9 +196,9 @@ impl Cluster {
         let Some(node) = self.nodes.get(&id) else { return Err(Rejected::NoSuchNode(id)) };
         let name = node.facts.name.clone();
         let had_ca_key = self.knows_ca_key(node);
-        let votes = |node: &Node| node.is_member && node.facts.roles.is_primary();
+        let votes = |node: &Node| node.is_member && node.facts.roles.is_manager();
         if !self.nodes.values().any(|other| other.facts.id != id && votes(other)) {
-            return Err(Rejected::LastPrimary(name));
+            return Err(Rejected::LastManager(name));
         }
         let live: Vec<_> = self.allocs_on(id).filter(|alloc| alloc.is_live()).cloned().collect();
         for alloc in live {
@@ -347,17 +347,17 @@ mod tests {
     #[test]
     fn the_last_that_votes_stays() {
         let mut cluster = cluster("10.99.0.0/16");
-        let facts = NodeFacts { roles: Roles::Secondary, ..admission(2, "two").facts };
+        let facts = NodeFacts { roles: Roles::Worker, ..admission(2, "two").facts };
         admit(&mut cluster, Admission { facts, ..admission(2, "two") }).unwrap();
         admit(&mut cluster, admission(3, "three")).unwrap();
-        let last = Err(Rejected::LastPrimary("one".parse().unwrap()));
+        let last = Err(Rejected::LastManager("one".parse().unwrap()));
         assert_eq!(apply(&mut cluster, 6, Command::RemoveNode(NodeId(1))), last, "none of them is a member");
         for id in [2, 3] {
             let facts = cluster.nodes[&NodeId(id)].facts.clone();
             apply(&mut cluster, 7, Command::RegisterNode(facts)).unwrap();
         }
         apply(&mut cluster, 8, Command::RemoveNode(NodeId(1))).unwrap();
-        let last = Err(Rejected::LastPrimary("three".parse().unwrap()));
+        let last = Err(Rejected::LastManager("three".parse().unwrap()));
         assert_eq!(apply(&mut cluster, 9, Command::RemoveNode(NodeId(3))), last);
     }
 

@@ -23,8 +23,8 @@ impl Wire for NodeFacts {
     fn wire(&self) -> pb::NodeFacts {
         let roles = match self.roles {
             Roles::Both => pb::Roles::Unspecified,
-            Roles::Primary => pb::Roles::Primary,
-            Roles::Secondary => pb::Roles::Secondary,
+            Roles::Manager => pb::Roles::Primary,
+            Roles::Worker => pb::Roles::Secondary,
         };
         pb::NodeFacts {
             id: self.id.0,
@@ -49,8 +49,8 @@ impl Wire for NodeFacts {
 pub(super) fn facts(message: pb::NodeFacts) -> Result<NodeFacts, Malformed> {
     let roles = match pb::Roles::try_from(message.roles).map_err(|_| "roles")? {
         pb::Roles::Unspecified => Roles::Both,
-        pb::Roles::Primary => Roles::Primary,
-        pb::Roles::Secondary => Roles::Secondary,
+        pb::Roles::Primary => Roles::Manager,
+        pb::Roles::Secondary => Roles::Worker,
     };
     Ok(NodeFacts {
         id: NodeId(message.id),

@@ -40,7 +40,7 @@ fn views(machines: &[Machine]) -> Vec<NodeView<'_>> {
         capacity: machine.capacity,
         free: machine.capacity,
         previews: 0,
-        is_primary: true,
+        is_manager: true,
         residents: Default::default(),
         new_host_ports: vec![],
         free_devices: Default::default(),
@@ -176,7 +176,7 @@ fn a_refusal_names_every_node_with_its_reason() {
         machine("node-4", &[]),
         machine("node-5", &[("zone", "a")]),
     ];
-    machines[4].unready = Some(NodeUnavailable::Primary);
+    machines[4].unready = Some(NodeUnavailable::Manager);
     let mut nodes = views(&machines);
     (nodes[0].free, nodes[1].free) = (resources(100, 4096), resources(4000, 64));
     let place = [label("zone", "a")];
@@ -244,7 +244,7 @@ fn labels() -> impl Strategy<Value = Labels> {
 
 fn machines() -> impl Strategy<Value = Vec<Machine>> {
     let unready =
-        proptest::option::weighted(0.1, select(vec![NodeUnavailable::Draining, NodeUnavailable::Primary]));
+        proptest::option::weighted(0.1, select(vec![NodeUnavailable::Draining, NodeUnavailable::Manager]));
     let machine = (labels(), unready, 0..=8_u32, 0..=8_u64);
     proptest::collection::vec(machine, 1..12).prop_map(|machines| {
         let machine = |(at, (labels, unready, cpu, memory))| Machine {

@@ -46,7 +46,7 @@ impl TestCluster {
             capacity: resources(1000),
             free: resources(1000).minus(reserved(at)),
             previews: 0,
-            is_primary: true,
+            is_manager: true,
             residents: Default::default(),
             new_host_ports: vec![],
             free_devices: Default::default(),

@@ -122,9 +122,9 @@ fn describe(cluster: &Cluster, ZoneLoss { workload, zone, obstacle }: &ZoneLoss)
 }
 
 fn explain_quorum(cluster: &Cluster) -> (String, String) {
-    let primaries = cluster.nodes.values().filter(|node| node.facts.roles.is_primary());
+    let managers = cluster.nodes.values().filter(|node| node.facts.roles.is_manager());
     let mut zones: BTreeSet<_> = BTreeSet::new();
-    zones.extend(primaries.filter_map(|node| node.zone()));
+    zones.extend(managers.filter_map(|node| node.zone()));
     let (reason, remedy) = if zones.len() < 3 {
         (
             "the other voters have no quorum: of two zones with primaries, one zone has the majority",

@@ -100,7 +100,7 @@ fn current(cluster: &Cluster, target: &ProjectSpec, name: &WorkloadName, place: 
 }
 
 pub(super) fn may_run(node: &Node, place: &[Place]) -> bool {
-    node.facts.roles.is_secondary() && meets_constraints(node, place)
+    node.facts.roles.is_worker() && meets_constraints(node, place)
 }
 
 fn forbidden(target: &ProjectSpec, name: &WorkloadName, refused: &Privileges, why: &str) -> ApiError {

@@ -412,7 +412,7 @@ pub(crate) fn facts(cluster: &Cluster, spec: &ProjectSpec, seal: &dyn Seal) -> C
             (workload, service.spec.container.ports.clone())
         })
     });
-    let nodes = || cluster.nodes.values().filter(|node| node.facts.roles.is_secondary());
+    let nodes = || cluster.nodes.values().filter(|node| node.facts.roles.is_worker());
     ClusterFacts {
         nodes: nodes().map(|node| node.facts.capacity).collect(),
         labels: nodes().map(|node| node.labels.clone()).collect(),

@@ -62,7 +62,7 @@ pub(crate) async fn remove(
                 return Err(CliError::new(Exit::Failed, "these are all of the cluster's nodes")
                     .hint("add the new nodes first; `mill clean` removes Mill from a machine"));
             }
-            if all.iter().filter(|node| node.roles.is_primary()).all(|node| several.contains(&node.name)) {
+            if all.iter().filter(|node| node.roles.is_manager()).all(|node| several.contains(&node.name)) {
                 return Err(CliError::new(Exit::Failed, "these are all of the cluster's primaries")
                     .hint("no node was removed; first add nodes that have the role `primary`"));
             }

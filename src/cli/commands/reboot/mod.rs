@@ -91,8 +91,8 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &RebootA
     let volumes = run.api.volumes().await?;
     for Target { node, .. } in &targets {
         let forecast = run.forecast(&node.name).await?;
-        let is_only_primary = quorum::is_only_primary(&status.nodes, &node.name);
-        ui.say(&notice::describe(&node.name, &forecast, &volumes, is_only_primary))?;
+        let is_only_manager = quorum::is_only_manager(&status.nodes, &node.name);
+        ui.say(&notice::describe(&node.name, &forecast, &volumes, is_only_manager))?;
         run.accepted.extend(notice::interrupted_services(&forecast).cloned());
     }
     ui.say("a node's own address is unreachable while it reboots; the names in `mill domain list` leave it first")?;
@@ -186,7 +186,7 @@ impl Run<'_> {
             self.drained = Some(name.clone());
             self.api.call(DRAIN_STATELESS, name, &()).await?;
         }
-        let is_only_primary = quorum::is_only_primary(&status.nodes, name);
+        let is_only_manager = quorum::is_only_manager(&status.nodes, name);
         let is_ready = async || {
             let forecast = self.forecast(name).await?;
             let mut unexpected =
@@ -205,7 +205,7 @@ impl Run<'_> {
             let mut now = self.api.status().await?;
             now.services.retain(|service| !staying.contains(&&service.workload));
             let voters = self.api.quorum().await?;
-            let needs_vote = !is_only_primary && !quorum::survives_without(&voters, &now.nodes, name);
+            let needs_vote = !is_only_manager && !quorum::survives_without(&voters, &now.nodes, name);
             Ok(wait::regression(status, &now)
                 .or_else(|| needs_vote.then(|| format!("the quorum depends on {name}"))))
         };

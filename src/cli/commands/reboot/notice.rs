@@ -20,7 +20,7 @@ pub(super) fn describe(
     node: &NodeName,
     forecast: &RebootForecast,
     volumes: &[Volume],
-    is_only_primary: bool,
+    is_only_manager: bool,
 ) -> String {
     let mut lines: Vec<String> = forecast.workloads.iter().filter_map(describe_impact).collect();
     let has_copy = |volume: &&Volume| {
@@ -29,7 +29,7 @@ pub(super) fn describe(
     };
     let single = |volume: &Volume| format!("{} has one copy until the node is back and in sync", volume.id());
     lines.extend(volumes.iter().filter(has_copy).map(single));
-    if is_only_primary {
+    if is_only_manager {
         lines.push("the cluster can't accept changes, because this is its only primary".to_owned());
     }
     match lines.as_slice() {

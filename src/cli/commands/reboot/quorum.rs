@@ -10,8 +10,8 @@ use crate::machines::join_names;
 use crate::machines::selection::is_up;
 
 /// Such a cluster can't keep its quorum through any reboot of that node, so the user is only told.
-pub(super) fn is_only_primary(nodes: &[Node], name: &NodeName) -> bool {
-    nodes.iter().all(|node| node.roles.is_primary() == (node.name == *name))
+pub(super) fn is_only_manager(nodes: &[Node], name: &NodeName) -> bool {
+    nodes.iter().all(|node| node.roles.is_manager() == (node.name == *name))
 }
 
 pub(super) fn survives_without(quorum: &Quorum, nodes: &[Node], name: &NodeName) -> bool {
@@ -24,14 +24,14 @@ fn voters_up<'a>(quorum: &'a Quorum, nodes: &'a [Node]) -> impl Iterator<Item = 
     nodes.iter().filter(|node| is_up(node)).map(|node| &node.name).filter(votes)
 }
 
-/// Refuses a node whose vote is needed, unless a spare primary can take it over during the drain.
+/// Refuses a node whose vote is needed, unless a spare manager can take it over during the drain.
 pub(super) fn check(quorum: &Quorum, nodes: &[Node], name: &NodeName) -> Result<(), CliError> {
     let is_spare = |node: &Node| {
-        node.roles.is_primary()
+        node.roles.is_manager()
             && node.state == NodeState::Ready
             && quorum.voters.iter().all(|voter| voter.node != node.name)
     };
-    if survives_without(quorum, nodes, name) || is_only_primary(nodes, name) || nodes.iter().any(is_spare) {
+    if survives_without(quorum, nodes, name) || is_only_manager(nodes, name) || nodes.iter().any(is_spare) {
         return Ok(());
     }
     let up = join_names(voters_up(quorum, nodes), ", ");
@@ -51,7 +51,7 @@ mod tests {
     use super::*;
     use crate::tests::fixtures;
 
-    /// Each letter is a node: a voter that is up (`V`), suspect (`?`) or down (`v`), a spare primary (`S`, `s`), or a worker (`W`).
+    /// Each letter is a node: a voter that is up (`V`), suspect (`?`) or down (`v`), a spare manager (`S`, `s`), or a worker (`W`).
     fn may_reboot_first(letters: &str) -> bool {
         let node = |(index, letter): (usize, char)| Node {
             name: format!("node-{index}").parse().unwrap(),
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn needed_voter_is_refused_unless_it_is_the_only_primary_or_has_a_spare() {
+    fn needed_voter_is_refused_unless_it_is_the_only_manager_or_has_a_spare() {
         for cluster in ["V", "VW", "VS", "VVV", "VVvS", "VVVVv", "WVVv"] {
             assert!(may_reboot_first(cluster), "{cluster}");
         }

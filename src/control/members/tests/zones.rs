@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Each letter is the zone of a primary. All have joined before they get their labels.
+/// Each letter is the zone of a manager. All have joined before they get their labels.
 fn labelled(zones: &str) -> World {
     let mut world = World::of(zones.len() as u64);
     for (id, zone) in (1..).zip(zones.chars()) {
@@ -17,7 +17,7 @@ fn label(world: &mut World, id: u64, zone: char) {
 }
 
 #[test]
-fn no_zone_keeps_the_majority_if_the_primaries_allow_it() {
+fn no_zone_keeps_the_majority_if_the_managers_allow_it() {
     for (zones, voters) in
         [("aabc", &[1, 3, 4][..]), ("aaabbc", &[1, 2, 4, 5, 6]), ("aaaaabbc", &[1, 2, 6, 7, 8])]
     {
@@ -40,7 +40,7 @@ fn labels_from_before_an_upgrade_move_no_voter_until_a_rebalance() {
 }
 
 #[test]
-fn further_primaries_in_one_zone_get_no_vote() {
+fn further_managers_in_one_zone_get_no_vote() {
     let mut world = labelled("abc");
     for _ in 0..2 {
         let id = world.join(Roles::Both);

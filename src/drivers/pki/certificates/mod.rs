@@ -53,7 +53,7 @@ pub struct Subject<'a> {
 pub struct ClusterKeys {
     /// The cluster's CA, PEM.
     pub ca_certificate: String,
-    /// Its key and those of retiring CAs, PEM, the newest first. Only primaries have it.
+    /// Its key and those of retiring CAs, PEM, the newest first. Only managers have it.
     pub ca_key: Option<SecretBox<String>>,
     /// The key to which secrets are sealed.
     pub cluster: ClusterKey,
@@ -70,7 +70,7 @@ impl fmt::Debug for ClusterKeys {
 pub struct Keys {
     /// The cluster's CA.
     pub ca_certificate: String,
-    /// Its key and those of retiring CAs, the newest first. `None`: this node runs containers only, and primaries sign its
+    /// Its key and those of retiring CAs, the newest first. `None`: this node runs containers only, and managers sign its
     /// certificate.
     pub ca_key: Option<String>,
     /// This node's certificate.
@@ -92,7 +92,7 @@ pub enum CertificateError {
     /// A key can't be made or used.
     #[error("failed to make a certificate")]
     Key(#[from] rcgen::Error),
-    /// Only primaries have it.
+    /// Only managers have it.
     #[error("this node doesn't have the key of the cluster's CA")]
     NoCaKey,
 }

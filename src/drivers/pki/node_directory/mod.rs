@@ -172,7 +172,7 @@ impl NodeDirectory {
             NODE_KEY,
             CLUSTER_KEY,
             CA_KEY,
-            signed::SIGNED_BY_PRIMARIES,
+            signed::SIGNED_BY_MANAGERS,
             CA_CERTIFICATE,
             NODE_CERTIFICATE,
             MeshKeys::FILE,

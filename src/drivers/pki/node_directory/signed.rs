@@ -1,4 +1,4 @@
-//! Nodes that only run containers: they don't have the key of the cluster's CA, and primaries sign their certificates.
+//! Nodes that only run containers: they don't have the key of the cluster's CA, and managers sign their certificates.
 
 use std::io;
 
@@ -8,14 +8,14 @@ use super::{
 };
 use crate::certificates::generate_tls_key;
 
-/// There where a node has no `ca.key` and needs none: primaries sign its certificate.
-pub(super) const SIGNED_BY_PRIMARIES: &str = "keys/signed-by-primaries";
+/// There where a node has no `ca.key` and needs none: managers sign its certificate.
+pub(super) const SIGNED_BY_MANAGERS: &str = "keys/signed-by-primaries";
 
 impl NodeDirectory {
     /// Without it only a node goes on that was never to have it, or is to have it no more.
     pub(super) fn ca_key(&self) -> Result<Option<String>, NodeDirectoryError> {
         match read_secret(&self.path.join(CA_KEY)) {
-            Err(NodeDirectoryError::Missing { .. }) if self.path.join(SIGNED_BY_PRIMARIES).exists() => {
+            Err(NodeDirectoryError::Missing { .. }) if self.path.join(SIGNED_BY_MANAGERS).exists() => {
                 Ok(None)
             }
             key => key.map(Some),
@@ -38,7 +38,7 @@ impl NodeDirectory {
         }
     }
 
-    /// Takes a certificate into use that a primary has signed, and gives up the CA's key if it is here. The CA's certificate
+    /// Takes a certificate into use that a manager has signed, and gives up the CA's key if it is here. The CA's certificate
     /// comes last: until it is there, this is to be done again.
     ///
     /// # Errors
@@ -50,7 +50,7 @@ impl NodeDirectory {
     }
 
     pub(super) fn give_up_ca_key(&self) -> Result<(), NodeDirectoryError> {
-        self.write(SIGNED_BY_PRIMARIES, "This node runs containers only: primaries sign its certificate.\n")?;
+        self.write(SIGNED_BY_MANAGERS, "This node runs containers only: primaries sign its certificate.\n")?;
         self.remove(CA_KEY)
     }
 }
@@ -83,12 +83,12 @@ mod tests {
             peers: vec![],
         };
         home.save_identity(&identity, &Keys::make(&SUBJECT, NOW, LIFE).unwrap()).unwrap();
-        let (before, primary) = (home.keys().unwrap(), ClusterKeys::make(NOW).unwrap());
+        let (before, manager) = (home.keys().unwrap(), ClusterKeys::make(NOW).unwrap());
         let key = TlsPublicKey::of(&home.node_key().unwrap()).unwrap();
         assert_eq!(TlsPublicKey::from_bytes(key.as_bytes()), Some(key.clone()));
         assert_eq!(TlsPublicKey::from_bytes(&key.as_bytes()[1..]), None);
-        let certificate = primary.sign(&key, &SUBJECT, NOW, LIFE).unwrap();
-        home.take_signed(&certificate, &primary.ca_certificate).unwrap();
+        let certificate = manager.sign(&key, &SUBJECT, NOW, LIFE).unwrap();
+        home.take_signed(&certificate, &manager.ca_certificate).unwrap();
         let after = home.keys().unwrap();
         assert_eq!((after.ca_key.clone(), &after.key), (None, &before.key));
         assert!(!dir.path().join(CA_KEY).exists());

@@ -164,10 +164,10 @@ fn next_keys_wait_until_nothing_is_encrypted_with_the_ones_before_the_last() {
 }
 
 #[test]
-fn a_removed_secondary_never_had_the_key_of_a_ca_that_was_made_for_primaries() {
+fn a_removed_worker_never_had_the_key_of_a_ca_that_was_made_for_managers() {
     let mut cluster = bootstrapped();
     let mut facts = cluster.nodes[&NodeId(2)].facts.clone();
-    facts.roles = Roles::Secondary;
+    facts.roles = Roles::Worker;
     apply(&mut cluster, Command::RegisterNode(facts)).unwrap();
     let mut before = cluster.clone();
     remove(&mut before, 2);
