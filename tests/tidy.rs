@@ -53,6 +53,7 @@ macro_rules! rules {
 
 rules! {
     crates_name_only_crates_of_earlier_rows: layers::ARROW;
+    actors_are_not_compiled_against_real_drivers: layers::REAL_DRIVERS_APART;
     every_crate_is_a_member_with_the_workspace_lints: layers::MEMBERS;
     deciders_hold_no_crate_that_does_io: layers::DECIDERS;
     a_panic_unwinds_in_every_profile: layers::UNWIND;

@@ -8,7 +8,20 @@ use super::tree::{File, Tree};
 const CLI: &str = "src/cli";
 
 /// The crates whose modules form no cycle, each with the modules that are checked.
-const CRATES: &[(&str, Depth)] = &[(CLI, Depth::Every), ("src/project", Depth::Every)];
+const CRATES: &[(&str, Depth)] = &[
+    (CLI, Depth::Every),
+    ("src/project", Depth::Every),
+    ("actors", Depth::Top),
+    ("src/drivers", Depth::Top),
+    ("src/drivers/machine", Depth::Top),
+    ("src/drivers/network", Depth::Top),
+    ("src/drivers/pki", Depth::Top),
+    ("src/drivers/runtime", Depth::Top),
+    ("src/drivers/storage", Depth::Top),
+    ("src/drivers/system", Depth::Top),
+    ("src/drivers/telemetry", Depth::Top),
+    ("src/drivers/volumes", Depth::Top),
+];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Depth {

@@ -21,18 +21,19 @@ const ROWS: &[&[&str]] = &[
     &["mill-volume"],
     &["mill-init", "mill-local"],
     &["mill-api", "mill-rpc", "mill-drivers-system"],
-    &["mill-drivers-pki", "mill-drivers-storage"],
-    &["mill-drivers-network", "mill-drivers-telemetry", "mill-drivers-volumes"],
-    &["mill-drivers-runtime"],
+    &["mill-project", "mill-views", "mill-actors-kit", "mill-drivers-pki", "mill-drivers-storage"],
+    &["mill-cli", "mill-drivers-network", "mill-drivers-telemetry", "mill-drivers-volumes"],
+    &["mill-drivers-runtime", "mill-edge", "mill-store", "mill-sim"],
     &["mill-drivers"],
-    &["mill-project"],
-    &["mill-cli", "mill-edge", "mill-store", "mill-views", "mill-actors-kit"],
-    &["mill-actors", "mill-sim", "mill-drivers-machine"],
+    &["mill-actors", "mill-drivers-machine"],
     &["mill-actors-http"],
     &["mill-actors-node"],
     &["mill"],
     &["mill-tests", "mill-e2e"],
 ];
+
+/// Real drivers that the actors get only as trait objects, so that a change to them compiles no actor.
+const REAL_DRIVERS: &[&str] = &["mill-drivers-volumes", "mill-drivers-machine", "mill-edge", "mill-store"];
 
 /// Crates that stand outside: they name nothing of ours.
 const OUTSIDE: &[&str] = &["xtask", "mill-e2e-apps", "rustic_cdc"];
@@ -107,6 +108,30 @@ pub(super) const ARROW: Rule = Rule {
     keeps: &[(
         "src/control/Cargo.toml",
         "[package]\nname = \"mill-control\"\n[dependencies]\nmill-fsm.workspace = true\nraft = \"1\"",
+    )],
+};
+
+pub(super) const REAL_DRIVERS_APART: Rule = Rule {
+    check: |tree| {
+        let mut complaints = vec![];
+        for manifest in tree.manifests() {
+            let Some(package) = manifest.package() else { continue };
+            if REAL_DRIVERS.contains(&package) || ["mill", "mill-tests", "mill-e2e"].contains(&package) {
+                continue;
+            }
+            for named in manifest.dependencies(true).filter(|name| REAL_DRIVERS.contains(name)) {
+                complaints.push(format!("{}: use the traits instead of `{named}`", manifest.0.path));
+            }
+        }
+        complaints
+    },
+    breaks: &[&[(
+        "actors/Cargo.toml",
+        "[package]\nname = \"mill-actors\"\n[dependencies]\nmill-drivers-volumes.workspace = true",
+    )]],
+    keeps: &[(
+        "src/store/Cargo.toml",
+        "[package]\nname = \"mill-store\"\n[dependencies]\nmill-drivers-volumes.workspace = true",
     )],
 };
 
