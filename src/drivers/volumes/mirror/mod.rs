@@ -2,6 +2,23 @@
 //!
 //! A mirrored volume is mounted from device-mapper, on [`flush_bypass`], on DRBD, on a loop device on its image. The secondary has the
 //! lower three. `VOLUME.drbd` beside the image has DRBD's metadata.
+//!
+//! # Why
+//! - **There is no fence handler.** The daemon sees the freeze, asks Raft, and resumes. A handler can outlive its connection, and DRBD
+//!   skips it after some boots.
+//! - **After a crash, a device starts with new metadata, and the copy compares checksums.** DRBD's identifiers don't reveal a restored
+//!   disk, and can choose the wrong direction. A `verify` would read as much.
+//! - **A secondary that was cut off, or has shut down in sync, keeps its metadata, but only in the next epoch.** Only the changes are
+//!   sent then. The epoch shows that no copy has cleared the primary's one bitmap since, and reveals a restored snapshot without a
+//!   write to Raft during the shutdown.
+//! - **For new or restored data, both nodes start from one identifier**, and the primary's bitmap has its allocated blocks. So the image
+//!   is made like any other, and a volume never has two mirrors. Services wait for that copy. It is as short as the data, unless the
+//!   last 256 KiB have some: the kernel drops their bits, so all blocks are then compared.
+//! - **The loop device uses direct I/O.** Through the page cache, a secondary acknowledges writes that its disk later fails.
+//! - **DRBD is put below the volume's device-mapper device while that is mounted.** Adding, enlarging and removing a mirror need no
+//!   restart.
+//! - **A primary that hangs is only marked in Raft**, by its daemon or the leader, and the secondary takes over as from a dead one.
+//!   DRBD's own `disk-timeout` gives up requests that the disk may still complete, which its manual says can crash the kernel.
 
 mod device;
 mod flush_bypass;
