@@ -20,7 +20,7 @@ pub enum Event {
         reply: Reply<Option<Vec<MappedPort>>>,
     },
     StatusChanged(AllocStatus),
-    /// The alloc has ended for good, so its actor can be stopped.
+    /// The alloc has ended permanently, so its actor can be stopped.
     Ended {
         alloc: AllocId,
     },

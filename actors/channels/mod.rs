@@ -81,7 +81,7 @@ pub type ContainerUsage = BTreeMap<ContainerName, Usage>;
 /// Progress of the data plane in serving the routes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ServedIngress {
-    /// The table that the plane took last; `None`: no plane is reached, and so no visitor.
+    /// The table that the plane took last; `None` while the daemon reaches no plane, so that no request is served.
     pub table: Option<Arc<IngressTable>>,
     /// The names that the plane took last.
     pub names: Option<Arc<DnsTable>>,

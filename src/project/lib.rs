@@ -14,7 +14,7 @@
 //! |---|---|
 //! | [`subjects`] | one module for each subject of a plan, with its facts and findings |
 //! | [`images`] | the images that have to be built or uploaded |
-//! | [`deployment`] | the request, and the local files that travel with it |
+//! | [`deployment`] | the request, and the local files that are sent with it |
 //!
 //! # What it leaves out
 //! - The terminal. It parses no arguments, prints nothing and asks nothing. `mill-cli` shows a plan, asks its question, and gives

@@ -2,7 +2,7 @@
 
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 
-/// Draws in place what is under way, below what is written for good.
+/// Redraws the progress of running work in place, below the permanent output.
 pub(crate) struct Live {
     drawing: MultiProgress,
     bars: Vec<ProgressBar>,
@@ -18,7 +18,7 @@ impl Live {
         Self { drawing: MultiProgress::with_draw_target(ProgressDrawTarget::stderr()), bars: vec![], style }
     }
 
-    /// Writes a line for good.
+    /// Writes a line that stays.
     pub(crate) fn write(&self, line: &str) -> std::io::Result<()> {
         self.drawing.println(line)
     }

@@ -1,6 +1,6 @@
 //! Makes a leader wait for the answers to its proposals before it decides again.
 
-/// Keeps a leader from deciding anew before its proposals are answered: nothing is decided twice.
+/// Keeps a leader from deciding again before its proposals are answered: nothing is decided twice.
 #[derive(Debug, Default)]
 pub struct DecisionTurn {
     is_proposing: bool,

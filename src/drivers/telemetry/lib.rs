@@ -1,4 +1,4 @@
-//! What a node records and reports: the output of containers, its own resource use, and alerts.
+//! Records and reports on a node: the output of containers, its own resource use, and alerts.
 //!
 //! # Main types
 //! - [`logs::Logs`] captures the output of containers in rotated files, and reads and searches it.

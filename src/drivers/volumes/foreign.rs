@@ -1,6 +1,6 @@
 //! Sets foreign data aside: files in a volume's place that have another stamp.
 //!
-//! They come from another cluster, or from a volume that was given up while this machine was away. They are never removed, but
+//! They come from another cluster, or from a volume that was deleted or reset while this machine was away. They are never removed, but
 //! renamed to `VOLUME.aside-N` or `VOLUME.aside-N.img`.
 
 use std::path::{Path, PathBuf};

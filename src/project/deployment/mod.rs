@@ -1,6 +1,6 @@
 //! Holds a project that was read from its files, and the request that would deploy it.
 //!
-//! The modules here read the files that travel with a request, and know what a request pins and grants.
+//! The modules here read the files that are sent with a request, and know what a request pins and grants.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

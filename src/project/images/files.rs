@@ -1,4 +1,4 @@
-//! Finds the files of a deploy that are too large for its request. They travel as images.
+//! Finds the files of a deploy that are too large for its request. They are uploaded as images.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use mill_model::{Digest, ImageRef, Workload};
 use crate::deployment::Deployment;
 use crate::error::ProjectError;
 
-/// The files and directories that travel as images.
+/// The files and directories that are uploaded as images.
 #[derive(Default)]
 pub struct PendingFiles {
     /// Those whose current content the cluster doesn't have.
