@@ -20,6 +20,7 @@ use sha2::{Digest as _, Sha256};
 use crate::alloc::Alloc;
 use crate::cluster::Cluster;
 use crate::command::{Command, DataCommand};
+use crate::level::CHECKED_CLOUD_RESTORES;
 use crate::rejected::DataRefusal;
 use crate::volume::{Volume, mounted};
 
@@ -203,15 +204,15 @@ impl Cluster {
         if is_ready { Ok(()) } else { Err(DataRefusal::CloudNotMounted(id.clone())) }
     }
 
-    /// Returns true if the config of the running deploy, or else the present one, has a cloud volume with this name.
+    /// Returns true if the config of a running or waiting deploy, or else the present one, has a cloud volume with this name.
     fn is_declared_as_cloud(&self, id: &VolumeId) -> bool {
         let declares = |spec: &ProjectSpec| {
             spec.containers().flat_map(|it| it.cloud_volumes()).any(|mount| mount.name == id.name)
         };
-        match self.active_deploy(&id.project) {
-            Some(deploy) => declares(&deploy.target),
-            None => self.projects.get(&id.project).is_some_and(|project| declares(&project.spec())),
+        if self.active_deploy(&id.project).is_some() {
+            return self.open_deploys(&id.project).any(|deploy| declares(&deploy.target));
         }
+        self.projects.get(&id.project).is_some_and(|project| declares(&project.spec()))
     }
 
     /// Checks that a project's volumes are of the kind that it names, and that new cloud volumes can be created.
@@ -225,6 +226,13 @@ impl Cluster {
                     return Err(DataRefusal::OtherKind { volume: id, is_cloud: !mount.cloud });
                 }
                 None if mount.cloud && self.provider.is_none() => return Err(DataRefusal::NoProvider),
+                // The transfer creates the volume on a node's disk, where the service could never mount it.
+                None if mount.cloud
+                    && self.level >= CHECKED_CLOUD_RESTORES
+                    && self.transfer_of(&id).is_some() =>
+                {
+                    return Err(DataRefusal::InTransfer(id));
+                }
                 _ => {}
             }
         }

@@ -373,7 +373,8 @@ const PLACEMENT_RULES: u32 = 29;
 /// The first level at which one entry drains several nodes.
 const JOINT_DRAINS: u32 = 29;
 
-/// The first level at which a restore doesn't create a volume on a node's disk if the config declares it as a cloud volume.
+/// The first level at which a restore doesn't create a volume on a node's disk if the config declares it as a cloud volume,
+/// and a deploy can't declare one that a transfer is about to create.
 pub(crate) const CHECKED_CLOUD_RESTORES: u32 = 29;
 
 /// The first level at which a volume gets new data on its own node although a failover has left a host path of its users behind.

@@ -2,7 +2,7 @@
 
 use mill_fsm::cloud::{CloudCommand, DiskStep, Provider};
 use mill_fsm::transfer::TransferKind;
-use mill_fsm::{DataCommand, DataRefusal};
+use mill_fsm::{DataCommand, DataRefusal, NewDeploy};
 use mill_model::cloud::{ProviderName, Server};
 use mill_model::spec::{Place, UpdateOrder, VolumeKind, VolumeMount};
 use mill_model::{ServiceSpec, VolumeId};
@@ -107,6 +107,23 @@ fn restore_does_not_create_a_declared_cloud_volume_on_a_node_disk() {
     };
     assert_eq!(restore(&mut world, &[&data, &wal]), Err(DataRefusal::CloudNotMounted(wal.clone()).into()));
     assert_eq!(restore(&mut world, &[&data]), Ok(()));
+}
+
+#[test]
+fn cloud_volume_is_not_declared_while_an_import_creates_a_volume_of_its_name() {
+    let mut world = two_servers();
+    let data: VolumeId = "shop/data".parse().unwrap();
+    let id = world.cluster.next_transfer(world.now);
+    let volumes = [(data.name.clone(), None)].into();
+    let import = new_transfer(id, (data.project.clone(), volumes), NodeId(1), TransferKind::Import);
+    world.apply(DataCommand::BeginTransfer(import).into()).unwrap();
+
+    let mut deploy = |volume| {
+        let target = project("shop", vec![mounting_cloud("a", &[volume])], vec![]);
+        world.apply(Command::BeginDeploy(NewDeploy::new(DeployKind::Deploy, target, "test"))).map(drop)
+    };
+    assert_eq!(deploy("data"), Err(DataRefusal::InTransfer(data).into()));
+    assert_eq!(deploy("other"), Ok(()));
 }
 
 #[test]
