@@ -50,7 +50,14 @@ pub(crate) fn refused(refusal: &DataRefusal) -> ApiError {
             (Code::Conflict, "start its service, and try again when `mill why` names no volume".to_owned())
         }
         DataRefusal::ProviderUsed(id) => (Code::Conflict, format!("run `mill volume delete {id}` first")),
-        DataRefusal::OtherKind { volume, .. } => (
+        DataRefusal::OtherKind { volume, is_cloud: false } => (
+            Code::Conflict,
+            format!(
+                "give the cloud volume another name, and fill it with `mill volume backup {volume}` and `mill volume restore NEW --from BACKUP`. \
+                 If {volume} only holds a restored backup, delete it, deploy, and restore again"
+            ),
+        ),
+        DataRefusal::OtherKind { volume, is_cloud: true } => (
             Code::Conflict,
             format!(
                 "give the new one another name. `mill volume backup {volume}` and `mill volume restore NEW --from BACKUP` bring the data"

@@ -4,6 +4,7 @@ use clap::Args;
 use mill_api::Api;
 use mill_api::names::in_mill;
 use mill_api::projects::PURGE;
+use mill_api::volumes::Volume;
 use mill_model::VolumeId;
 
 use crate::connection::ConnectionArgs;
@@ -14,7 +15,7 @@ use crate::deploy::grace::GraceOption;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::source::SourceArgs;
-use crate::storage::volumes::recovery::explain_recovery;
+use crate::storage::volumes::recovery::DeletedData;
 use crate::ui::{Ui, count};
 
 /// Stop and remove the current directory's project
@@ -129,6 +130,9 @@ async fn purge(ui: &mut Ui<'_>, api: &Api, down: &Down<'_>, yes: bool) -> Result
         yes,
     )?;
     down.remove_before_deletion(ui, api).await?;
+    let mut in_cloud = api.volumes().await?;
+    in_cloud.retain(|volume| volume.project == *project && volume.cloud.is_some() && !volume.deleted);
+
     let purged = api.call(PURGE, project, &()).await?;
     if let Some(first) = purged.kept_secrets.first() {
         ui.say(&format!(
@@ -136,7 +140,8 @@ async fn purge(ui: &mut Ui<'_>, api: &Api, down: &Down<'_>, yes: bool) -> Result
             count(purged.kept_secrets.len(), "secret")
         ))?;
     }
-    explain_recovery(ui, &purged.recoverable)?;
+    let destroyed = in_cloud.iter().map(Volume::id).collect();
+    DeletedData { recoverable: purged.recoverable.clone(), destroyed }.explain(ui)?;
     ui.line(&purged, |purged, _| {
         let counts = [
             count(purged.volumes.len(), "volume"),

@@ -14,7 +14,7 @@ use super::follow;
 use super::stop_hooks::StopHooks;
 use crate::connection::invocation::Invocation;
 use crate::error::CliError;
-use crate::storage::volumes::recovery::explain_recovery;
+use crate::storage::volumes::recovery::DeletedData;
 use crate::ui::Ui;
 
 pub(crate) struct Down<'a> {
@@ -64,17 +64,15 @@ impl<'a> Down<'a> {
         }
         self.remove_before_deletion(ui, api).await?;
 
-        let mut recoverable = vec![];
+        let mut data = DeletedData::default();
         for volume in &self.volumes {
             let deleted = api.delete_volume(volume).await?;
             if deleted.directory.is_none() {
                 ui.say(&format!("deleted the volume {volume}"))?;
             }
-            if deleted.recoverable {
-                recoverable.push(volume.clone());
-            }
+            data.add(&deleted);
         }
-        explain_recovery(ui, &recoverable)
+        data.explain(ui)
     }
 
     /// Removes the services, and fails if their data must not be deleted now.

@@ -69,7 +69,9 @@ impl Refusal {
                 "if its service stays down, `mill why` names the cause. `mill volume move {volume}` moves it now"
             ),
             Self::CloudNamed => "mount it by its name".to_owned(),
-            Self::CloudDestroyed => format!("`mill volume restore {volume}` restores its last backup"),
+            Self::CloudDestroyed => {
+                format!("deploy it again, and then restore its last backup: `mill volume restore {volume}`")
+            }
         }
     }
 }

@@ -228,9 +228,9 @@ async fn delete(ui: &mut Ui<'_>, api: &Api, volume: &VolumeId, yes: bool) -> Res
         false if deleted.directory.is_some() => ui.say(&format!("unregistered {volume}; its files are kept")),
         false if deleted.recoverable => {
             ui.say(&format!("deleted the volume {volume}"))?;
-            recovery::explain_recovery(ui, &[deleted.id()])
+            recovery::DeletedData::from(&deleted).explain(ui)
         }
-        false if deleted.cloud.is_some() => ui.say(&format!("the provider will delete {volume}")),
+        false if deleted.cloud.is_some() => recovery::DeletedData::from(&deleted).explain(ui),
         false => ui.say(&format!("{} removes the data of {volume}", deleted.node)),
     }
 }
@@ -249,7 +249,7 @@ async fn reset(ui: &mut Ui<'_>, api: &Api, id: &VolumeId, yes: bool) -> Result<(
     }
     if reset.recoverable {
         ui.say(&format!("{id} will be empty when it is next mounted"))?;
-        return recovery::explain_recovery(ui, &[reset.id()]);
+        return recovery::DeletedData::from(&reset).explain(ui);
     }
     let fate = match (&reset.cloud, reset.node_removed) {
         _ if reset.directory.is_some() => return ui.say(&format!("no service waits for {id} any more")),

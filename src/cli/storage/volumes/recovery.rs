@@ -9,17 +9,59 @@ use mill_model::limits::DISK_RECLAIM_PERCENT;
 use crate::error::CliError;
 use crate::ui::Ui;
 
-/// Says how to bring deleted volumes back, and how to free their space.
-pub(crate) fn explain_recovery(ui: &mut Ui<'_>, volumes: &[VolumeId]) -> Result<(), CliError> {
-    let Some(first) = volumes.first() else { return Ok(()) };
-    let (revert, delete) = match volumes {
-        [_] => (format!("`mill volume revert {first}` brings it back"), "it"),
-        _ => (format!("`mill volume revert --all -p {}` brings it back", first.project), "one volume"),
-    };
-    ui.say(&format!(
-        "the data is kept for a day, unless its disk is {DISK_RECLAIM_PERCENT}% full or the space is needed: {revert}, \
-         and `mill volume replaced {first} --delete` removes {delete} now"
-    ))
+/// The volumes that a command has deleted, by what happens to their data.
+#[derive(Debug, Default)]
+pub(crate) struct DeletedData {
+    /// Their nodes keep the data for a day.
+    pub(crate) recoverable: Vec<VolumeId>,
+    /// Cloud volumes, which the provider destroys at once.
+    pub(crate) destroyed: Vec<VolumeId>,
+}
+
+impl DeletedData {
+    /// Adds the cluster's answer to a deletion or a reset.
+    pub(crate) fn add(&mut self, deleted: &Volume) {
+        if deleted.recoverable {
+            self.recoverable.push(deleted.id());
+        } else if deleted.cloud.is_some() {
+            self.destroyed.push(deleted.id());
+        }
+    }
+
+    /// Says which data can be brought back, and how.
+    pub(crate) fn explain(&self, ui: &mut Ui<'_>) -> Result<(), CliError> {
+        self.notes().iter().try_for_each(|note| ui.say(note))
+    }
+
+    fn notes(&self) -> Vec<String> {
+        let mut notes = vec![];
+        for id in &self.destroyed {
+            notes.push(format!(
+                "the provider will delete {id}, and no revert brings it back. If it has a backup, \
+                 deploy it again first, and then run `mill volume restore {id}`"
+            ));
+        }
+
+        let Some(first) = self.recoverable.first() else { return notes };
+        let data = if self.destroyed.is_empty() { "the data" } else { "the data on the nodes' own disks" };
+        let (revert, delete) = match self.recoverable[..] {
+            [_] => (format!("`mill volume revert {first}` brings it back"), "it"),
+            _ => (format!("`mill volume revert --all -p {}` brings it back", first.project), "one volume"),
+        };
+        notes.push(format!(
+            "{data} is kept for a day, unless its disk is {DISK_RECLAIM_PERCENT}% full or the space is needed: {revert}, \
+             and `mill volume replaced {first} --delete` removes {delete} now"
+        ));
+        notes
+    }
+}
+
+impl From<&Volume> for DeletedData {
+    fn from(deleted: &Volume) -> Self {
+        let mut data = Self::default();
+        data.add(deleted);
+        data
+    }
 }
 
 /// Says how to undo a completed transfer, if its node has kept the previous data. Nodes of earlier versions keep none.
@@ -79,6 +121,18 @@ pub(super) fn is_resize(transfer: &Transfer) -> bool {
 mod tests {
     use super::*;
     use crate::tests::fixtures;
+
+    #[test]
+    fn destroyed_cloud_volume_is_not_reported_as_kept() {
+        let [files, data] = ["shop/files", "shop/data"].map(|id| id.parse::<VolumeId>().unwrap());
+        let local = DeletedData { recoverable: vec![files], destroyed: vec![] };
+        assert!(matches!(&local.notes()[..], [kept] if kept.starts_with("the data is kept for a day")));
+
+        let notes = DeletedData { destroyed: vec![data], ..local }.notes();
+        assert_eq!(notes.len(), 2);
+        assert!(notes[0].starts_with("the provider will delete shop/data, and no revert brings it back"));
+        assert!(notes[1].starts_with("the data on the nodes' own disks is kept for a day"));
+    }
 
     #[test]
     fn restored_volume_is_reported_if_the_replicas_have_others() {
