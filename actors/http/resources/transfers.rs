@@ -53,8 +53,8 @@ pub(crate) fn refused(refusal: &DataRefusal) -> ApiError {
         DataRefusal::OtherKind { volume, is_cloud: false } => (
             Code::Conflict,
             format!(
-                "give the cloud volume another name, and fill it with `mill volume backup {volume}` and `mill volume restore NEW --from BACKUP`. \
-                 If {volume} only holds a restored backup, delete it, deploy, and restore again"
+                "if it only holds a restored backup: `mill volume delete {volume}`, deploy, and restore again. Otherwise deploy the cloud \
+                 volume under another name first, and then fill it with `mill volume backup {volume}` and `mill volume restore NEW --from BACKUP`"
             ),
         ),
         DataRefusal::OtherKind { volume, is_cloud: true } => (

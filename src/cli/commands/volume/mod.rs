@@ -49,7 +49,7 @@ pub(crate) const GROUPS: [CommandGroup; 5] = [
         &[
             ("revert", "After a deletion, reset, import or restore: undo it within 24 hours"),
             ("restore", "If the data is lost or damaged: restore it from a backup"),
-            ("failover", "If the node or its disk has failed: switch to the standby copy"),
+            ("failover", "If the node or its disk has failed: use the standby copy or mirror"),
             ("release", "If a cloud volume is stuck on a node: attach it to another one"),
             ("confirm", "If the node has booted without a leader: start the services anyway"),
         ],

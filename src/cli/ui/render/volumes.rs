@@ -27,6 +27,10 @@ pub(crate) fn list(all: &[Volume], terminal: &Terminal) -> String {
     let mut table = Table::new(heads.into_iter().chain(copies.into_iter().flatten()));
     for volume in all {
         let node = match &volume.moving_to {
+            // The provider still has the data, so it must not look lost.
+            _ if volume.node_removed && volume.cloud.is_some() => {
+                format!("{} (removed; data in the cloud)", volume.node)
+            }
             _ if volume.node_removed => format!("{} (removed)", volume.node),
             Some(next) => format!("{} (moves to {next})", volume.node),
             None if volume.cloud.is_some() => format!("{} (cloud)", volume.node),
