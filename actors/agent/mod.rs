@@ -1,4 +1,4 @@
-//! The secondary role of a node: runs what the leader orders, says what came of it.
+//! The worker role of a node: runs what the leader orders, and reports the results.
 //!
 //! - owns: the node's allocs (one actor each), its mapped ports, the statuses that the leader hasn't acknowledged,
 //!   which images the leader wants here before allocs do

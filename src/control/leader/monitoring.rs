@@ -1,7 +1,7 @@
 //! Holds a deploy open for a moment after its last step, and fails it if an updated service crashes meanwhile.
 //!
 //! # Why
-//! Without a health check, a replica is healthy before it has shown that it stays up. Unlike a watch ([`super::trials`]), this
+//! Without a health check, a replica is healthy before it has shown that it stays up. Unlike a watch (`trials`), this
 //! judges no requests.
 
 use std::time::Duration;

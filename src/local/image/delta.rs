@@ -2,8 +2,8 @@
 //!
 //! The node lists the chunks of the earlier layer, the *base*, in a [`Signature`]. So a client needs no copy of the base.
 //!
-//! A *delta* is a gzip stream of instructions with big-endian numbers. [`COPY`] has the offset and the length (`u64`) of a range
-//! of the uncompressed base. [`INSERT`] has a length (`u64`) and that many bytes.
+//! A *delta* is a gzip stream of instructions with big-endian numbers. `COPY` has the offset and the length (`u64`) of a range
+//! of the uncompressed base. `INSERT` has a length (`u64`) and that many bytes.
 //!
 //! # Why
 //! - **Tar headers are chunks of their own.** A fresh checkout changes the time in every header, but no content.

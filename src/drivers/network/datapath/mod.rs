@@ -13,7 +13,7 @@
 //!   both may be asked. Maps are shared by all versions that agree on their layout, which their names begin with; a version
 //!   with another layout has to fill its maps from the old ones before it attaches.
 //! - **What should be is asked of the containers.** Each keeps with its runtime how its ports were mapped when it was
-//!   started ([`Containers::mapped`]). Entries that are lost are put back from there; one without any, from a time when
+//!   started (`Containers::mapped`). Entries that are lost are put back from there; one without any, from a time when
 //!   the kernel couldn't, stays as it was started, and is only refused what is refused to all.
 //!
 //! - **The kernel maps undeclared ports by itself**, in the call that binds one on all addresses, and wakes the daemon, which
@@ -33,8 +33,6 @@
 //! - What a multipath TCP socket's other end was called: to one that connected to a loopback address it is `127.0.0.1`
 //!   or `::1`, whichever of them was asked for. (Parts are what is bound and connected, and bear what is known.)
 //! - Protocols beside TCP (multipath too) and UDP are neither mapped nor refused.
-//!
-//! [`Containers::mapped`]: mill_drivers_runtime::containers::Containers::mapped
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
