@@ -14,6 +14,7 @@ const MANUAL: [&str; 3] = ["README.md", "CHANGELOG.md", "docs"];
 fn main() -> io::Result<()> {
     println!("cargo::rerun-if-changed=build.rs");
     reserve_stack();
+    fold_identical_functions()?;
     // A checkout changes HEAD, and a commit changes its reflog.
     for file in ["HEAD", "logs/HEAD"] {
         if let Some(path) = git(&["rev-parse", "--git-path", file]).filter(|path| Path::new(path).exists()) {
@@ -34,6 +35,34 @@ fn main() -> io::Result<()> {
     entries.sort();
     let output = std::env::var_os("OUT_DIR").unwrap_or_default();
     fs::write(Path::new(&output).join("manual.rs"), format!("&[{}]", entries.join(",\n")))
+}
+
+/// Lets the linker of a Linux release keep one copy of functions with the same code. Crates that don't depend on each other compile
+/// their own instances of generic functions. Rust doesn't promise that two functions have different addresses.
+fn fold_identical_functions() -> io::Result<()> {
+    const FLAG: &str = "-Wl,--icf=all";
+
+    let variable = |name| std::env::var(name).unwrap_or_default();
+    if variable("PROFILE") != "release" || variable("CARGO_CFG_TARGET_OS") != "linux" {
+        return Ok(());
+    }
+
+    // LLD has the option and GNU ld doesn't, so an empty program is linked first, with this build's linker and flags.
+    let output = variable("OUT_DIR");
+    let source = Path::new(&output).join("link_test.rs");
+    fs::write(&source, "fn main() {}")?;
+
+    let mut rustc = Command::new(variable("RUSTC"));
+    rustc.arg(&source).args(["--out-dir", &output, "--target", &variable("TARGET")]);
+    rustc.args(variable("CARGO_ENCODED_RUSTFLAGS").split('\x1f').filter(|flag| !flag.is_empty()));
+    if let Ok(linker) = std::env::var("RUSTC_LINKER") {
+        rustc.arg(format!("-Clinker={linker}"));
+    }
+
+    if rustc.arg(format!("-Clink-arg={FLAG}")).output()?.status.success() {
+        println!("cargo::rustc-link-arg-bins={FLAG}");
+    }
+    Ok(())
 }
 
 /// Adds a Rust expression with the path and the content of each file at or below `path`.
