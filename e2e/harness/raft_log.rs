@@ -30,6 +30,8 @@ pub fn contents(folder: &Path) -> Result<Vec<Vec<u8>>, Failed> {
             Ok(PollResult::Yes(log.entries.into_iter().map(|entry| entry.data).chain(snapshot).collect()))
         }
         Ok(Recovery::Empty) => Ok(PollResult::No("there is none".to_owned())),
+        // A search of the temporary directory also finds the logs of other tests, which may have ended since.
+        Err(_) if !folder.exists() => Ok(PollResult::Yes(vec![])),
         Err(error) => Ok(PollResult::No(error.to_string())),
     })
 }
