@@ -12,6 +12,12 @@
 # Build arguments arrive as variables, so the script's own have a prefix.
 set -eu
 
+# It deletes files and kills every process that it can see, so it must have the container to itself.
+if ! tr '\0' ' ' </proc/1/cmdline | grep -q 'sh /mill/builder\.sh serve $'; then
+    echo "builder.sh runs only in the container of a builder, which \`mill up\` starts" >&2
+    exit 2
+fi
+
 mill_cache=/mill/cache
 mill_run=/mill/run
 

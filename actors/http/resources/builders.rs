@@ -189,3 +189,19 @@ async fn import(
     }
     Ok(BlobEnd { offset })
 }
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    #[test]
+    fn script_refuses_to_run_outside_its_container() {
+        // Without the guard, an unknown command would do no harm either.
+        let output =
+            Command::new("sh").args(["-c", include_str!("builder.sh"), "sh", "none"]).output().unwrap();
+
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(error.starts_with("builder.sh runs only in the container of a builder"), "{error}");
+        assert_eq!((output.status.code(), error.lines().count()), (Some(2), 1));
+    }
+}
