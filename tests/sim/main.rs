@@ -3,7 +3,7 @@
 //! promises is checked all along.
 //!
 //! - `mill-sim [--seeds N] [--clusters N] [--mirrors N] [--from S]` plays N seeds from S (0) on, after those that once found a
-//!   bug, and as many clusters, without and with mirrors.
+//!   bug, and as many clusters, without and with mirrors. A long run also fails if a kind of fault or operation never happened.
 //! - `mill-sim --seed S`, `--cluster S` and `--mirror S` play one and print its whole log.
 //!
 //! # What is real
@@ -27,6 +27,9 @@ use std::sync::mpsc;
 use world::World;
 use world::log::Log;
 use world::tally::Tally;
+
+/// A run with this many clusters of each kind is long: each kind of fault and operation is expected over ten times.
+const LONG_RUN_CLUSTERS: u64 = 140;
 
 struct SimArgs {
     from: u64,
@@ -130,6 +133,9 @@ fn one(out: &mut impl std::io::Write, story: SimRun) -> std::io::Result<u64> {
 }
 
 fn many(out: &mut impl std::io::Write, asked: &SimArgs) -> std::io::Result<u64> {
+    let SimArgs { from: first, seeds, clusters, mirrors, .. } = asked;
+    writeln!(out, "mill-sim --from {first} --seeds {seeds} --clusters {clusters} --mirrors {mirrors}")?;
+
     let from = |count: u64| asked.from..asked.from.saturating_add(count);
     let known = seeds::REGRESSIONS.iter().map(|(seed, _)| *seed);
     let alone = known.chain(from(asked.seeds)).map(SimRun::alone);
@@ -140,9 +146,22 @@ fn many(out: &mut impl std::io::Write, asked: &SimArgs) -> std::io::Result<u64> 
         tell(out, *story, what)?;
     }
     writeln!(out, "{tally}")?;
-    let failed = failures.len() as u64;
-    writeln!(out, "{} passed, {failed} failed", stories.len() as u64 - failed)?;
+    let mut failed = failures.len() as u64;
+    let passed = stories.len() as u64 - failed;
+    if *clusters.min(mirrors) >= LONG_RUN_CLUSTERS {
+        failed += report_missing(out, &tally)?;
+    }
+    writeln!(out, "{passed} passed, {failed} failed")?;
     Ok(failed)
+}
+
+/// Names each kind of event that never happened, and returns their number. Its rules have checked nothing.
+fn report_missing(out: &mut impl std::io::Write, tally: &Tally) -> std::io::Result<u64> {
+    let missing = tally.missing();
+    for name in &missing {
+        writeln!(out, "coverage failed: this run had 0 {name}")?;
+    }
+    Ok(missing.len() as u64)
 }
 
 /// Plays a failed story again, for the end of its log.
@@ -282,14 +301,16 @@ mod tests {
     }
 
     #[test]
-    fn what_was_played_is_counted_and_printed() {
-        let asked = SimArgs { from: 0, seeds: 12, clusters: 2, mirrors: 0, one: None };
-        let told = printed(|out| many(out, &asked).map(|_| ()));
-        let played = told.lines().find(|line| line.starts_with("played:")).unwrap_or_default();
-        for what in ["deploys", "containers run", "crashes of the daemon", "power losses", "messages lost"] {
-            let (before, _) = played.split_once(what).unwrap_or_default();
-            let count: u64 = before.trim_end().rsplit(' ').next().and_then(|n| n.parse().ok()).unwrap_or(0);
-            assert!(count > 0, "no {what}: {told}");
+    fn kind_of_event_that_never_happened_is_a_failure() {
+        let (_, tally) = play_all(&(0..12).map(SimRun::alone).collect::<Vec<_>>());
+
+        let report = printed(|out| report_missing(out, &tally).map(|failed| assert!(failed > 0)));
+
+        for name in ["machines cut off", "times Reboot"] {
+            assert!(report.contains(&format!("coverage failed: this run had 0 {name}\n")), "{report}");
+        }
+        for name in ["deploys", "containers run", "crashes of the daemon", "power losses"] {
+            assert!(!report.contains(&format!(" 0 {name}\n")), "{report}");
         }
     }
 }

@@ -55,7 +55,8 @@ fn verdict(line: &str) -> Option<Verdict> {
         return word(!ended.starts_with("FAILED"));
     }
     // our simulation: "seed 17 failed: …"
-    if line.strip_prefix("seed ").is_some_and(|rest| rest.contains(" failed: ")) {
+    let is_run = ["seed ", "cluster ", "mirror ", "coverage "].iter().any(|kind| line.starts_with(kind));
+    if is_run && line.contains(" failed: ") {
         return word(false);
     }
     // cargo-nextest: "        PASS [   0.007s] (1/835) crate test"
@@ -90,8 +91,8 @@ mod tests {
              \x20       FAIL [   0.007s] (2/3) x b\nerror: test run failed",
         );
         assert_eq!(failures_of(&told), ["        FAIL [   0.007s] (2/3) x b\n  stderr\n   it broke"]);
-        let told = lines("seed 3 failed: two of one\n  line\ntest a ... ok\ntest b ... FAILED");
-        assert_eq!(failures_of(&told), ["seed 3 failed: two of one\n  line", "test b ... FAILED"]);
+        let told = lines("cluster 3 failed: two of one\n  line\ntest a ... ok\ntest b ... FAILED");
+        assert_eq!(failures_of(&told), ["cluster 3 failed: two of one\n  line", "test b ... FAILED"]);
     }
 
     #[test]

@@ -10,7 +10,7 @@ use mill_control::steady_clock::SteadyClock;
 use mill_control::takeover::state_of_log;
 use mill_drivers_storage::disk::{Directory, Disk, LogFiles};
 use mill_drivers_system::error_chain;
-use mill_fsm::{Cluster, Command, CommandOutput, DeployKind, Entry, Rejected, request_of};
+use mill_fsm::{Cluster, Command, CommandOutput, Entry, Rejected, request_of};
 use mill_model::{NodeId, Term};
 use mill_volume::{ErrorKind, OperationError, Reply};
 use mill_wal::{Batch, Op, Recovery, recover};
@@ -340,6 +340,10 @@ impl World {
             self.judge_state(&cluster)?;
             self.follow_volumes(&cluster)?;
             self.judge_protection(&cluster)?;
+            if let Some((_, before)) = &self.truth {
+                self.tally.count_deploys(before, &cluster);
+                self.tally.count_transfers(before, &cluster);
+            }
             self.truth = Some((applied, cluster));
             self.judge_data()?;
         }
@@ -374,13 +378,10 @@ impl World {
                 self.tally.secrets += u64::from(matches!(result, Ok(CommandOutput::SecretVersion(_))));
                 if let Ok(CommandOutput::Deploy(id)) = result {
                     let deploy = self.daemon()?.raft.cluster.deploys.get(&id);
-                    let is_roll = deploy.is_some_and(|d| matches!(d.kind, DeployKind::Roll { .. }));
                     let Some(project) = deploy.map(|deploy| deploy.project.clone()) else {
                         return broken(format!("deploy {id} is acknowledged and isn't there"));
                     };
                     self.acked.insert(id, project);
-                    self.tally.deploys += 1;
-                    self.tally.rolls += u64::from(is_roll);
                 }
             }
             Proposer::Leader => {

@@ -160,7 +160,13 @@ impl World {
                 let mut volumes = group_of(cluster, &id);
                 let saved = &self.volumes.backups.get(&backup)?.volumes;
                 volumes.retain(|name, _| saved.contains_key(&VolumeId::new(&id.project, name)));
-                transfer(volumes, home, TransferKind::Restore { backup })
+                let is_verification = self.dice.percent(20);
+                let kind = if is_verification {
+                    TransferKind::Verify { backup }
+                } else {
+                    TransferKind::Restore { backup }
+                };
+                transfer(volumes, home, kind)
             }
             80..82 => transfer([(id.name.clone(), volume.size)].into(), home, TransferKind::Import),
             82..88 => DataCommand::AdvanceTransfer(cluster.transfer_of(&id)?.id, TransferStep::Cancel).into(),

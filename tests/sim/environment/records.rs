@@ -99,7 +99,8 @@ impl World {
     pub(crate) fn lose_space(&mut self) {
         self.here.space = if self.dice.percent(70) { Space::Full } else { Space::ReadOnly };
         note!(self, "the disk takes nothing: {:?}", self.here.space);
-        self.tally.full_disks += 1;
+        self.tally.full_disks += u64::from(self.here.space == Space::Full);
+        self.tally.read_only_disks += u64::from(self.here.space == Space::ReadOnly);
         match self.here.space {
             Space::ReadOnly => self.here.disk.set_read_only(true),
             _ => self.here.disk.set_capacity(self.here.disk.used()),

@@ -1,10 +1,11 @@
 //! The user: deploys, scales, restarts, rolls back, cancels, replaces, undeploys, well and badly.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use mill_alloc::Exit;
-use mill_fsm::{Cluster, Command, DeployKind, Outcome, RebalanceEnd};
+use mill_fsm::{Cluster, Command, DeployKind, NewDeploy, Outcome, ProjectChange, RebalanceEnd};
 use mill_model::RunAction;
 use mill_model::availability::Availability;
 use mill_model::ports::{Port, Protocol};
@@ -128,7 +129,8 @@ impl World {
 
     fn change(&mut self, turn: usize, cluster: &Cluster, project: &ProjectName) -> Option<Command> {
         match self.dice.below(100) {
-            0..47 => self.deploy(turn, cluster),
+            0..44 => self.deploy(turn, cluster),
+            44..47 => self.remove_service(cluster, project),
             47..55 => self.set_run_state(cluster, project),
             55..65 => self.scale(cluster, project),
             65..73 => self.restart(cluster, project),
@@ -231,7 +233,36 @@ impl World {
             *kept = spec.clone();
         }
         let replace = self.dice.percent(25);
-        Some(begin(DeployKind::Deploy, spec, replace))
+        let kind = if self.dice.percent(20) { self.compose_up(&spec) } else { DeployKind::Deploy };
+        Some(begin(kind, spec, replace))
+    }
+
+    /// `mill compose up` or `create`, which may name services.
+    fn compose_up(&mut self, spec: &ProjectSpec) -> DeployKind {
+        let action = self.run_action();
+        let named = spec.services.iter().filter(|_| self.dice.percent(70));
+        DeployKind::Up { actions: named.map(|service| (service.name.clone(), action)).collect() }
+    }
+
+    fn run_action(&mut self) -> RunAction {
+        *self.dice.pick(&[RunAction::Stop, RunAction::Start, RunAction::Restart]).unwrap_or(&RunAction::Start)
+    }
+
+    /// `mill down SERVICE`.
+    fn remove_service(&mut self, cluster: &Cluster, project: &ProjectName) -> Option<Command> {
+        let mut spec = cluster.projects.get(project)?.spec();
+        let removed = self.dice.pick(&spec.services)?.name.clone();
+        spec.services.retain(|service| service.name != removed);
+        for service in &mut spec.services {
+            service.depends_on.retain(|name| *name != removed);
+        }
+
+        let kept: BTreeSet<_> = spec.workloads().map(|(name, ..)| name.clone()).collect();
+        let kind = if kept.is_empty() { DeployKind::Undeploy } else { DeployKind::Remove };
+        let deploy = NewDeploy::new(kind, Arc::new(spec), "user");
+        let base_revision = Some(cluster.revision(project));
+        let change = ProjectChange { deploy, base_revision, kept, secrets: vec![], origin: None };
+        Some(Command::ApplyProject(Box::new(change)))
     }
 
     fn change_service(&mut self, spec: &mut ProjectSpec, index: u64) {
@@ -392,7 +423,7 @@ impl World {
 
     fn set_run_state(&mut self, cluster: &Cluster, project: &ProjectName) -> Option<Command> {
         let spec = cluster.projects.get(project)?.spec();
-        let action = *self.dice.pick(&[RunAction::Stop, RunAction::Start, RunAction::Restart])?;
+        let action = self.run_action();
         let services =
             spec.services.iter().filter(|_| self.dice.percent(70)).map(|it| it.name.clone()).collect();
         Some(begin(DeployKind::RunState { action, services }, spec, false))
@@ -429,7 +460,7 @@ fn undeploy(cluster: &Cluster, project: &ProjectName) -> Option<Command> {
 
 pub(crate) fn begin(kind: DeployKind, target: ProjectSpec, replace: bool) -> Command {
     let target = Arc::new(target);
-    Command::BeginDeploy(mill_fsm::NewDeploy { replace, ..mill_fsm::NewDeploy::new(kind, target, "user") })
+    Command::BeginDeploy(NewDeploy { replace, ..NewDeploy::new(kind, target, "user") })
 }
 
 fn port() -> Option<Port> {

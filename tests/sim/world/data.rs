@@ -318,7 +318,6 @@ impl World {
             cluster.transfers.values().rev().find(|it| it.has(&id) && Some(it.stamp()) == volume.copied_at);
         let content = match transfer.map(|transfer| &transfer.kind) {
             Some(TransferKind::Move { .. }) => {
-                self.tally.moves += 1;
                 if transfer.is_some_and(|it| !it.changes_node()) {
                     replaced.insert(former.clone(), volume.stamp());
                 }
@@ -326,12 +325,10 @@ impl World {
                 expected.get(&former).copied()
             }
             Some(TransferKind::Failover { .. }) => {
-                self.tally.failovers += 1;
                 diverged.insert(former);
                 standby_contents.get(&id).copied()
             }
             Some(TransferKind::Restore { backup }) => {
-                self.tally.restores += 1;
                 replaced.insert(former, volume.stamp());
                 backups.get(backup).and_then(|backup| backup.volumes.get(&id)).copied()
             }

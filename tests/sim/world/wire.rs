@@ -192,7 +192,7 @@ impl World {
         }
         let ear = others.swap_remove(self.dice.index(others.len()));
         note!(self, "the leader is cut off from all but {ear}");
-        self.tally.cuts += 1;
+        self.tally.isolated_leaders += 1;
         for other in others {
             self.wires.cut.entry((here.min(other), here.max(other))).or_insert(self.now);
         }

@@ -132,7 +132,7 @@ impl World {
         let ids: Vec<VolumeId> = daemon.volumes.machines.keys().cloned().collect();
         let Some(id) = self.dice.pick(&ids).cloned() else { return Ok(()) };
         note!(self, "the actor of {id} crashes");
-        self.tally.actor_crashes += 1;
+        self.tally.volume_actor_crashes += 1;
         self.stop_volume_actor(&id)?;
         self.wake_volumes()
     }

@@ -143,6 +143,7 @@ impl World {
     fn fail_disk(&mut self) -> SimResult {
         let images = self.operator()?.protection.volumes();
         let image = self.dice.pick(&images).and_then(|id| self.here.marked.get_mut(id));
+        self.tally.failed_images += u64::from(image.is_some());
         image.into_iter().for_each(|it| it.replica.change(|state| state.disk = DiskState::Failed));
         Ok(())
     }
@@ -153,6 +154,7 @@ impl World {
             let pause = self.dice.below(12_000);
             self.at(pause, Event::Strike);
         }
+        self.tally.storms += 1;
         match self.dice.below(4) {
             _ if self.here.daemon.is_none() => {}
             0 => return self.die(Crash::Torn),

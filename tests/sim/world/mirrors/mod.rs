@@ -124,7 +124,7 @@ impl World {
             return Ok(());
         };
         note!(self, "======== the operator begins {operation:?}");
-        self.tally.operations += 1;
+        self.tally.count_operation(operation);
         self.plan_operation(cluster, operation)?;
 
         let chance = self.operator()?.fault_percent;
