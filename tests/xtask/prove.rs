@@ -20,9 +20,8 @@ use crate::workspace::{Profile, SELECTION, Workspace, host};
 /// The simulation of `cargo prove`: its first seeds, and those that once found a bug.
 const SHORT_SIMULATION: [&str; 6] = ["--seeds", "20", "--clusters", "20", "--mirrors", "20"];
 
-/// The seeds that CI adds. A change that breaks something shows within the first hundreds.
-const LONGER_SIMULATION: [&str; 8] =
-    ["--from", "20", "--seeds", "480", "--clusters", "140", "--mirrors", "140"];
+/// The seeds that CI adds, from [`first_seed`] on. A change that breaks something shows within the first hundreds.
+const LONGER_SIMULATION: [&str; 6] = ["--seeds", "480", "--clusters", "140", "--mirrors", "140"];
 
 /// Scenarios that depend on the kernel. They run once more on Debian's, with control groups of version 2 alone.
 const ON_DEBIANS_KERNEL: [&str; 7] = [
@@ -67,7 +66,8 @@ pub(crate) fn ci(house: &Workspace) -> Result<ExitCode, CommandError> {
     static_checks(house, &mut tally);
     tally.step("simulation", || {
         let simulation = Check { name: "simulation", package: "mill-sim", targets: &[] };
-        simulation.run_if_changed(house, || counted(sim(house).args(LONGER_SIMULATION)))
+        let seeds = sim(house).args(["--from", &first_seed(house).to_string()]).args(LONGER_SIMULATION);
+        simulation.run_if_changed(house, || counted(seeds))
     });
     let releases = previous_version::untested(house)?;
     if !releases.is_empty() {
@@ -234,6 +234,12 @@ pub(crate) fn simulation(house: &Workspace, args: &[&str]) -> Result<ExitCode, C
     install::packages()?;
     house.build(&["--quiet", "--bin", "mill-sim"])?;
     Ok(code(sim(house).args(args).status()?.success()))
+}
+
+/// Derives a seed from the commit's hash, so that each commit plays other runs and a failure can be repeated.
+fn first_seed(house: &Workspace) -> u64 {
+    let hash = house.commit("%H").unwrap_or_default();
+    hash.get(..8).and_then(|digits| u64::from_str_radix(digits, 16).ok()).unwrap_or_default()
 }
 
 fn sim(house: &Workspace) -> Shell {
