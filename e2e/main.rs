@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use mill_e2e::bench::BENCHES;
 use mill_e2e::harness::rotation::Results;
 use mill_e2e::harness::runner::{self, Parallelism, Setup};
-use mill_e2e::harness::{Context as _, Failed, containerd, images, namespaces};
+use mill_e2e::harness::{Context as _, Failed, containerd, images, namespaces, vm};
 use mill_e2e::scenarios::{
     ADOPTION, APPLICATIONS, CORE, FURTHER, NFS, ON_DOCKER, ON_STOCK_SERVERS, QUICK, Scenario, ScenarioSetup,
     has_docker_compose,
@@ -30,6 +30,8 @@ mill-e2e bench …
     MILL_BENCH_JOURNALS=DIR  bench_cluster saves the journals and events of N nodes in DIR/journals-N
     MILL_BENCH_FILES=1000    bench_backups measures only volumes with so many files
     MILL_BENCH_ROWS=1kb,h2   bench_ingress measures only these rows
+mill-e2e vm --folder DIR PROGRAM [ARGUMENT…]
+    runs a program in a virtual machine with Debian's kernel, and prints its output
 mill-e2e images --apps FILE --folder DIR --registry HOST:PORT
     builds the images of the test programs and pushes them
 ";
@@ -45,6 +47,7 @@ fn main() -> ExitCode {
             run(rest, &[CORE, QUICK, FURTHER, APPLICATIONS, ON_DOCKER, ON_STOCK_SERVERS], Parallelism::Shared)
         }
         Some("bench") => run(rest, &[BENCHES], Parallelism::Alone),
+        Some("vm") => run_in_vm(rest),
         Some("images") => push_images(rest),
         _ => Err(Failed::because(format!("usage:\n{USAGE}"))),
     };
@@ -136,6 +139,16 @@ fn chosen(names: &[String], known: &[&'static [Scenario]]) -> Result<Vec<&'stati
             })
             .collect(),
     }
+}
+
+fn run_in_vm(args: &[String]) -> Result<ExitCode, Failed> {
+    let (folder, command) = match args {
+        [flag, folder, command @ ..] if flag == "--folder" && !command.is_empty() => (folder, command),
+        _ => return Err(Failed::because(format!("usage:\n{USAGE}"))),
+    };
+    let (has_succeeded, output) = vm::run_program(&std::path::absolute(folder).or_fail(folder)?, command)?;
+    write!(io::stdout(), "{output}").or_fail("stdout")?;
+    Ok(if has_succeeded { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 fn push_images(args: &[String]) -> Result<ExitCode, Failed> {

@@ -187,6 +187,28 @@ pub struct VmJob<'a> {
     pub command: &'a str,
 }
 
+/// Runs a program with its arguments in a new machine. Returns whether it succeeded, and its output.
+///
+/// # Errors
+/// A tool or the kernel is missing.
+pub fn run_program(folder: &Path, words: &[String]) -> Result<(bool, String), Failed> {
+    const START: &str = "the program starts\n";
+    const SUCCESS: &str = "the program has succeeded\n";
+
+    let kernel = Kernel::fetch(folder)?;
+    let folder = &folder.join(format!("run-{}", std::process::id()));
+    let quoted: Vec<String> = words.iter().map(|word| format!("'{}'", word.replace('\'', r"'\''"))).collect();
+    let command = &format!("printf '{START}'; {} </dev/null && printf '{SUCCESS}'", quoted.join(" "));
+    let output = run(&kernel, &VmJob { folder, scenarios: &folder.join("empty"), kept: &[], command });
+    let _ = fs::remove_dir_all(folder);
+
+    // The firmware's output would reset the terminal.
+    let output = output?;
+    let output = output.split_once(START).map_or(&*output, |(_, own)| own);
+    let success = output.split_once(SUCCESS);
+    Ok((success.is_some(), success.map_or(output, |(own, _)| own).to_owned()))
+}
+
 /// Boots a machine, and runs a command there; answers what it has said once it is off.
 ///
 /// # Errors

@@ -59,14 +59,15 @@ const NEEDED_FOR_CI: &[(&str, &str)] = &[
 const AFTER_DEBIAN_12: [&str; 4] = ["virtiofsd", "docker-cli", "docker-buildx", "docker-compose"];
 
 /// Programs that emulate a machine and list the modules of its kernel, with their packages.
-const NEEDED_FOR_MACHINES: &[(&str, &str)] = &[
+const NEEDED_FOR_QEMU: &[(&str, &str)] = &[
     ("qemu-system-x86_64", "qemu-system-x86"),
     ("/usr/lib/qemu/virtiofsd", "qemu-system-common"),
     ("depmod", "kmod"),
-    ("dpkg-scanpackages", "dpkg-dev"),
-    ("mount.nfs", "nfs-common"),
-    ("rpc.nfsd", "nfs-kernel-server"),
 ];
+
+/// Programs that scenarios use in such a machine.
+const NEEDED_FOR_MACHINES: &[(&str, &str)] =
+    &[("dpkg-scanpackages", "dpkg-dev"), ("mount.nfs", "nfs-common"), ("rpc.nfsd", "nfs-kernel-server")];
 
 /// Programs that Mill is compared with, and the measuring tools, with their packages.
 const NEEDED_FOR_PEERS: &[(&str, &str)] = &[
@@ -149,6 +150,7 @@ pub(crate) fn packages_of_scenarios() -> impl Iterator<Item = &'static str> {
         .iter()
         .chain(NEEDED_FOR_TESTS)
         .chain(NEEDED_FOR_CI)
+        .chain(NEEDED_FOR_QEMU)
         .chain(NEEDED_FOR_MACHINES)
         .map(|(_, package)| *package)
         .chain(AFTER_DEBIAN_12)
@@ -156,7 +158,13 @@ pub(crate) fn packages_of_scenarios() -> impl Iterator<Item = &'static str> {
 
 /// Installs what is missing to run scenarios on another kernel.
 pub(crate) fn for_machines() -> Result<(), CommandError> {
+    for_qemu()?;
     missing_of(NEEDED_FOR_MACHINES)
+}
+
+/// Installs what is missing to boot another kernel.
+pub(crate) fn for_qemu() -> Result<(), CommandError> {
+    missing_of(NEEDED_FOR_QEMU)
 }
 
 /// Installs what is missing to measure Mill beside its peers.

@@ -16,6 +16,7 @@ mod guard;
 mod inputs;
 mod install;
 mod lint;
+mod multipath;
 mod portable;
 mod prerequisites;
 mod previous_version;
@@ -41,6 +42,7 @@ cargo xtask portable        lints the client for macOS and Windows
 cargo xtask e2e [NAME…]     end-to-end scenarios: the core set, `quick`, `all`, or names that `cargo xtask e2e list` prints;
                             with --vm on Debian's own kernel, with control groups of version 2 alone;
                             with --debian NAME in another release, such as trixie, with its containerd
+cargo xtask multipath       the tests of Multipath TCP in a virtual machine, for hosts that turn it off
 cargo xtask asan            the state machine's tests under AddressSanitizer
 cargo xtask sim [ARGS…]     the simulation; --seeds N, --seed S
 cargo xtask bpf             builds the programs for the kernel; needs clang and llvm
@@ -73,6 +75,7 @@ fn run(house: &Workspace, words: &[&str]) -> Result<ExitCode, CommandError> {
         ["ci"] => prove::ci(house),
         ["install"] => install::for_tests().map(|()| ExitCode::SUCCESS),
         ["e2e", names @ ..] => prove::scenarios(house, names),
+        ["multipath"] => prove::multipath(house),
         ["asan"] => prove::asan(house),
         ["sim", args @ ..] => prove::simulation(house, args),
         ["bpf"] => bpf::build(house).map(|()| ExitCode::SUCCESS),

@@ -10,10 +10,11 @@ use crate::dist;
 use crate::inputs::Check;
 use crate::install;
 use crate::lint::{advisories, static_checks};
+use crate::multipath;
 use crate::prerequisites::is_there;
 use crate::previous_version::{self, RELEASES};
 use crate::room;
-use crate::shell::{CommandError, Shell};
+use crate::shell::{CommandError, Shell, say};
 use crate::tally::{Outcome, Tally, counted, whole};
 use crate::workspace::{Profile, SELECTION, Workspace, host};
 
@@ -69,6 +70,12 @@ pub(crate) fn ci(house: &Workspace) -> Result<ExitCode, CommandError> {
         let seeds = sim(house).args(["--from", &first_seed(house).to_string()]).args(LONGER_SIMULATION);
         simulation.run_if_changed(house, || counted(seeds))
     });
+    if !multipath::is_enabled() {
+        tally.step("multipath", || {
+            let drivers = Check { name: "multipath", package: "mill-drivers-machine", targets: &[] };
+            drivers.run_if_changed(house, || multipath::test_in_vm(house))
+        });
+    }
     let releases = previous_version::untested(house)?;
     if !releases.is_empty() {
         tally.step("old releases", || previous_version::build(house, releases).map(|()| Outcome::passed()));
@@ -139,7 +146,13 @@ fn tests(house: &Workspace) -> Result<Outcome, CommandError> {
         true => (&["nextest", "run"], &["--no-fail-fast", "--no-tests=fail"]),
         false => (&["test", "--bins", "--lib", "--tests"], &["--no-fail-fast"]),
     };
-    counted(house.cargo().args(program).args(SELECTION).args(rest))
+    let cargo = house.cargo().args(program).args(SELECTION).args(rest);
+    if multipath::is_enabled() {
+        return counted(cargo);
+    }
+
+    say("skipped: this machine has Multipath TCP turned off. `cargo xtask ci` tests it in a virtual machine");
+    counted(cargo.args(["--", "--skip", multipath::TESTS]))
 }
 
 pub(crate) fn scenarios(house: &Workspace, names: &[&str]) -> Result<ExitCode, CommandError> {
@@ -211,6 +224,12 @@ fn benches(house: &Workspace) -> Result<Outcome, CommandError> {
     example("mill-tests", "proposals").args([&disk]).run()?;
     example("mill-tests", "looks").run()?;
     Ok(Outcome::passed())
+}
+
+pub(crate) fn multipath(house: &Workspace) -> Result<ExitCode, CommandError> {
+    install::must_be_root()?;
+    install::packages()?;
+    Ok(code(multipath::test_in_vm(house)?.is_success()))
 }
 
 pub(crate) fn asan(house: &Workspace) -> Result<ExitCode, CommandError> {

@@ -17,20 +17,20 @@ use mill_drivers_network::datapath::{Datapath as _, DatapathRepair, NodeNet};
 use mill_drivers_system::sockets::{PortFilter, ProcSockets, Sockets as _};
 
 use crate::inside;
-use crate::inside::{HERE, METADATA, Machine, container, mapping, net, on_a_machine};
+use crate::inside::{HERE, METADATA, Machine, Program, container, mapping, net, on_a_machine};
 
 /// Returns the addresses at which a port is reached on this machine, according to the kernel's tables.
-async fn listens(port: u16) -> BTreeSet<IpAddr> {
+pub(crate) async fn listens(port: u16) -> BTreeSet<IpAddr> {
     let found = ProcSockets::default().listeners(&PortFilter::Ports([port].into())).await.unwrap();
     found.into_iter().map(|listener| listener.address).collect()
 }
 
-fn here() -> IpAddr {
+pub(crate) fn here() -> IpAddr {
     HERE.parse().unwrap()
 }
 
 /// Returns true if a program on the node gets an answer at this address and port.
-fn answers(address: IpAddr, port: u16) -> bool {
+pub(crate) fn answers(address: IpAddr, port: u16) -> bool {
     TcpStream::connect_timeout(&SocketAddr::new(address, port), Duration::from_secs(2)).is_ok()
 }
 
@@ -58,21 +58,16 @@ fn pins() -> (PathBuf, PathBuf) {
 fn a_declared_port_is_bound_on_the_nodes_address_and_its_program_does_not_know() {
     let name = "a_declared_port_is_bound_on_the_nodes_address_and_its_program_does_not_know";
     on_a_machine(name, async |machine: Machine| {
-        inside::enable_mptcp();
         let datapath = machine.datapath().await;
-        let ports = [("80", 20_001), ("81", 20_002), ("82", 20_003), ("83", 20_004), ("84", 20_005)];
+        let ports = [("80", 20_001), ("81", 20_002), ("82", 20_003)];
         machine.container(&datapath, "web-2222.1", &ports).await;
         machine.container(&datapath, "web-3333.2", &ports.map(|(port, mapped)| (port, mapped + 10))).await;
         let mut programs = [machine.program(Some("web-2222.1")), machine.program(Some("web-3333.2"))];
         for (index, program) in programs.iter_mut().enumerate() {
             let mapped = |port: u16| 20_001 + u16::try_from(index).unwrap() * 10 + (port - 80);
-            for (port, kind, asked) in [
-                (80, "tcp", "0.0.0.0:80"),
-                (81, "mptcp", "0.0.0.0:81"),
-                (82, "tcp", "[::]:82"),
-                (83, "mptcp", "[::]:83"),
-                (84, "tcp,only", "[::]:84"),
-            ] {
+            for (port, kind, asked) in
+                [(80, "tcp", "0.0.0.0:80"), (81, "tcp", "[::]:81"), (82, "tcp,only", "[::]:82")]
+            {
                 let shown = program.told(&format!("bind {port} {kind} {asked}"));
                 assert_eq!(shown, asked, "what it asked for");
                 let at = listens(mapped(port)).await;
@@ -116,7 +111,6 @@ fn a_declared_port_is_bound_on_the_nodes_address_and_its_program_does_not_know()
 fn undeclared_port_of_a_task_is_its_own_whatever_its_number() {
     let name = "undeclared_port_of_a_task_is_its_own_whatever_its_number";
     on_a_machine(name, async |machine: Machine| {
-        inside::enable_mptcp();
         let datapath = machine.datapath().await;
         machine.container(&datapath, "mq-2222.1", &[("5672", 20_001)]).await;
         machine.container(&datapath, "mq-3333.2", &[("5672", 20_002)]).await;
@@ -129,14 +123,13 @@ fn undeclared_port_of_a_task_is_its_own_whatever_its_number() {
                 ("tcp,only", "[::]:4370"),
                 ("tcp", "127.0.0.1:4371"),
                 ("tcp", "[::1]:4372"),
-                ("mptcp", "0.0.0.0:4373"),
                 ("udp", "0.0.0.0:4374"),
             ] {
                 let port = asked.rsplit(':').next().unwrap();
                 assert_eq!(program.told(&format!("bind {port} {kind} {asked}")), asked);
             }
         }
-        for port in [25_672, 4369, 4370, 4371, 4372, 4373, 4374] {
+        for port in [25_672, 4369, 4370, 4371, 4372, 4374] {
             let at = listens(port).await;
             assert_eq!(at.len(), 2, "each has its own: {port} on {at:?}");
             let is_private = |address: &IpAddr| match address {
@@ -153,7 +146,7 @@ fn undeclared_port_of_a_task_is_its_own_whatever_its_number() {
                 ("[::1]:4370", "[::1]:4370"),
                 ("127.0.0.1:4371", "127.0.0.1:4371"),
                 ("[::1]:4372", "[::1]:4372"),
-                ("0.0.0.0:4373", "0.0.0.0:4373"),
+                ("0.0.0.0:25672", "0.0.0.0:25672"),
             ] {
                 assert_eq!(program.told(&format!("connect c tcp {own}")), shown, "{own}");
             }
@@ -172,7 +165,6 @@ fn undeclared_port_of_a_task_is_its_own_whatever_its_number() {
 #[test]
 fn localhost_is_the_container_and_nothing_of_the_nodes() {
     on_a_machine("localhost_is_the_container_and_nothing_of_the_nodes", async |machine: Machine| {
-        inside::enable_mptcp();
         let datapath = machine.datapath().await;
         machine.container(&datapath, "web-2222.1", &[("80", 20_001), ("81", 20_002), ("82", 20_003)]).await;
         machine.container(&datapath, "web-3333.2", &[("80", 20_004)]).await;
@@ -193,12 +185,6 @@ fn localhost_is_the_container_and_nothing_of_the_nodes() {
             ("[::1]:82", "[::1]:82"),
         ] {
             assert_eq!(web.told(&format!("connect c tcp {asked}")), shown);
-            // A multipath socket has parts, and what is known of them isn't known of it: localhost it is.
-            let shown = web.told(&format!("connect c mptcp {asked}"));
-            assert!(
-                ["127.0.0.1:", "[::ffff:127.0.0.1]:", "[::1]:"].iter().any(|own| shown.starts_with(own)),
-                "{shown}"
-            );
         }
         // Servers trust localhost, and know it by where a connection comes from.
         for (of, server, asked) in
@@ -360,35 +346,35 @@ fn a_node_may_have_no_address_but_a_loopback_one() {
 #[test]
 fn a_port_that_the_kernel_gave_is_not_reached_from_outside() {
     on_a_machine("a_port_that_the_kernel_gave_is_not_reached_from_outside", async |machine: Machine| {
-        inside::enable_mptcp();
         let datapath = machine.datapath().await;
         machine.container(&datapath, "web-2222.1", &[("80", 20_001)]).await;
         let mut web = machine.program(Some("web-2222.1"));
         let mut neighbour = machine.neighbour();
         assert_eq!(web.told("bind 80 tcp 0.0.0.0:80"), "0.0.0.0:80");
         assert_eq!(neighbour.told(&format!("connect c tcp {HERE}:20001")), format!("{HERE}:20001"));
-        for kind in ["tcp", "mptcp"] {
-            let bound = web.told(&format!("bind x {kind} 0.0.0.0:0"));
-            web.told(&format!("socket y {kind} 0.0.0.0:0"));
-            let unbound = web.told("listen y");
-            for shown in [bound, unbound] {
-                let port = shown.strip_prefix("0.0.0.0:").expect("as it was asked for");
-                assert!(!(20_000..30_000).contains(&port.parse::<u16>().unwrap()), "the pool is reserved");
-                let refused = neighbour.told(&format!("connect c tcp {HERE}:{port}"));
-                assert_eq!(refused, "ConnectionRefused", "{kind}");
-                let own = format!("127.0.0.1:{port}");
-                assert_eq!(web.told(&format!("connect c tcp {own}")), own, "{kind}");
-            }
-            for own in ["127.0.0.1:", "[::1]:"] {
-                let loopback = web.told(&format!("bind z {kind} {own}0"));
-                assert!(loopback.starts_with(own), "{loopback}");
-                assert_eq!(web.told(&format!("connect c tcp {loopback}")), loopback);
-            }
-        }
+        keeps_ephemeral_ports_private(&mut web, &mut neighbour, "tcp");
         // Clients bind so, and reach the world.
         neighbour.told("bind s tcp 0.0.0.0:7000");
         assert_eq!(web.told("connect c tcp 10.77.0.2:7000"), "10.77.0.2:7000");
     });
+}
+
+pub(crate) fn keeps_ephemeral_ports_private(program: &mut Program, neighbour: &mut Program, kind: &str) {
+    let bound = program.told(&format!("bind x {kind} 0.0.0.0:0"));
+    program.told(&format!("socket y {kind} 0.0.0.0:0"));
+    let unbound = program.told("listen y");
+    for shown in [bound, unbound] {
+        let port = shown.strip_prefix("0.0.0.0:").expect("as it was asked for");
+        assert!(!(20_000..30_000).contains(&port.parse::<u16>().unwrap()), "the pool is reserved");
+        assert_eq!(neighbour.told(&format!("connect c tcp {HERE}:{port}")), "ConnectionRefused");
+        let own = format!("127.0.0.1:{port}");
+        assert_eq!(program.told(&format!("connect c tcp {own}")), own);
+    }
+    for own in ["127.0.0.1:", "[::1]:"] {
+        let loopback = program.told(&format!("bind z {kind} {own}0"));
+        assert!(loopback.starts_with(own), "{loopback}");
+        assert_eq!(program.told(&format!("connect c tcp {loopback}")), loopback);
+    }
 }
 
 #[test]

@@ -16,6 +16,7 @@ mod init;
 mod logins;
 mod mapped;
 mod mesh;
+mod multipath_tcp;
 mod network;
 mod opened;
 mod options;

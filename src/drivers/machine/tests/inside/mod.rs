@@ -55,11 +55,6 @@ pub(crate) fn on_a_machine(name: &str, test: impl AsyncFnOnce(Machine)) {
     }
 }
 
-/// Allows Multipath TCP sockets in the test's network namespace. Some kernels turn them off by default.
-pub(crate) fn enable_mptcp() {
-    std::fs::write("/proc/sys/net/mptcp/enabled", "1").expect("this test needs a kernel with Multipath TCP");
-}
-
 /// This very test, run by `command`.
 fn again<'a>(command: &'a mut Command, name: &str) -> &'a mut Command {
     let this = std::env::current_exe().unwrap();
