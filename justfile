@@ -37,6 +37,10 @@ sim *ARGS="SEEDS=2000":
     done
     cargo xtask sim "${options[@]}"
 
+# Three nodes with PostgreSQL on DRBD, through operations and faults
+soak MINUTES="120":
+    cargo xtask soak {{ MINUTES }}
+
 # The state machine's tests under AddressSanitizer
 asan:
     cargo xtask asan

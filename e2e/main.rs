@@ -10,8 +10,8 @@ use mill_e2e::harness::rotation::Results;
 use mill_e2e::harness::runner::{self, Parallelism, Setup};
 use mill_e2e::harness::{Context as _, Failed, containerd, images, namespaces, vm};
 use mill_e2e::scenarios::{
-    ADOPTION, APPLICATIONS, CORE, FURTHER, NFS, ON_DOCKER, ON_STOCK_SERVERS, QUICK, Scenario, ScenarioSetup,
-    has_docker_compose,
+    ADOPTION, APPLICATIONS, CORE, FURTHER, NFS, ON_DOCKER, ON_STOCK_SERVERS, QUICK, SOAK, Scenario,
+    ScenarioSetup, has_docker_compose,
 };
 
 const USAGE: &str = "\
@@ -30,6 +30,8 @@ mill-e2e bench …
     MILL_BENCH_JOURNALS=DIR  bench_cluster saves the journals and events of N nodes in DIR/journals-N
     MILL_BENCH_FILES=1000    bench_backups measures only volumes with so many files
     MILL_BENCH_ROWS=1kb,h2   bench_ingress measures only these rows
+mill-e2e soak … --long
+    runs three nodes through operations and faults, for MILL_SOAK_MINUTES
 mill-e2e vm --folder DIR PROGRAM [ARGUMENT…]
     runs a program in a virtual machine with Debian's kernel, and prints its output
 mill-e2e images --apps FILE --folder DIR --registry HOST:PORT
@@ -47,6 +49,7 @@ fn main() -> ExitCode {
             run(rest, &[CORE, QUICK, FURTHER, APPLICATIONS, ON_DOCKER, ON_STOCK_SERVERS], Parallelism::Shared)
         }
         Some("bench") => run(rest, &[BENCHES], Parallelism::Alone),
+        Some("soak") => run(rest, &[SOAK], Parallelism::Alone),
         Some("vm") => run_in_vm(rest),
         Some("images") => push_images(rest),
         _ => Err(Failed::because(format!("usage:\n{USAGE}"))),

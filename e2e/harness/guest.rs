@@ -31,6 +31,9 @@ const DISK_SIZE: &str = "6G";
 /// The file of the disk for `/var/lib`, and that of the disk which a guest of a cluster has for its volumes.
 const DISKS: [&str; 2] = ["disk", "volumes"];
 
+/// A directory that all guests share, as a file server's would be.
+pub const SHARED: &str = "/mnt";
+
 /// The port of a root shell, which only the scenario's own network reaches.
 const SHELL_PORT: u16 = 23;
 
@@ -48,6 +51,7 @@ mount -t sysfs sysfs /sys; mount -t cgroup2 cgroup2 /sys/fs/cgroup; mount -t tmp
 mkdir -p /dev/pts /dev/shm /run/host; mount -t devpts devpts /dev/pts; mount -t tmpfs shm /dev/shm
 mount /dev/ubda /var/lib; mkdir -p "$TMPDIR"
 busybox mount -t hostfs -o "$FOLDER" host /run/host
+busybox mount -t hostfs -o "$SHARED" shared /mnt
 [ ! -e /var/lib/skip-flushes ] || sh /var/lib/skip-flushes
 
 printf '#!/bin/sh\nexec /sbin/modprobe --dirname %s "$@"\n' "$KERNEL" >/run/modprobe; chmod +x /run/modprobe
@@ -392,9 +396,12 @@ impl KernelProcess {
         let console = fs::File::options().create(true).append(true).open(folder.join("console.log"));
         let console = console.or_fail("a guest's console")?;
         let registry = guest.registry.address();
+        let shared = folder.with_file_name("shared");
+        fs::create_dir_all(&shared).or_fail("the guests' shared directory")?;
         let mut parameters = vec![
             "mem=1200M root=/dev/root rootfstype=hostfs ro quiet con=null con0=null,fd:1".to_owned(),
             format!("uml_dir={0} ubd0={0}/disk init={0}/init FOLDER={0}", folder.display()),
+            format!("SHARED={}", shared.display()),
             // Without `gro`, large TCP segments are lost.
             format!("vec0:transport=tap,gro=1,ifname={},mac={}", tap(*number), mac_address(*number)),
             format!("KERNEL={} BINARY={}", kernel.display(), guest.mill.binary().display()),

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::net::{Ipv4Addr, TcpStream};
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -43,6 +44,8 @@ pub struct Ledger(Arc<Mutex<Book>>);
 struct Book {
     next: u64,
     acknowledged: Vec<(u64, Ipv4Addr)>,
+    /// The indexes of the acknowledged writes that a restore may have dropped.
+    dropped: Vec<Range<usize>>,
     acknowledged_at: Option<Instant>,
     longest_pause: Duration,
     /// The first loss that a client has found.
@@ -58,6 +61,16 @@ impl Book {
         self.acknowledged.push((number, node));
         let pause = self.acknowledged_at.replace(Instant::now()).map(|at| at.elapsed());
         self.longest_pause = self.longest_pause.max(pause.unwrap_or_default());
+    }
+
+    /// Returns those of the first `count` writes that must be in the database, and aren't.
+    fn lost(&self, count: usize, found: &BTreeSet<u64>) -> Vec<(u64, Ipv4Addr)> {
+        let is_dropped = |index| self.dropped.iter().any(|range| range.contains(&index));
+        let writes = self.acknowledged.iter().take(count).enumerate();
+        writes
+            .filter(|(index, (it, _))| !found.contains(it) && !is_dropped(*index))
+            .map(|(_, it)| *it)
+            .collect()
     }
 }
 
@@ -79,6 +92,19 @@ impl Ledger {
 
     pub fn count(&self) -> usize {
         lock(&self.0).acknowledged.len()
+    }
+
+    /// Runs a restore of a backup that began after `count` writes. The later writes may be gone afterwards.
+    ///
+    /// # Errors
+    /// The restore fails.
+    pub fn restore(&self, count: usize, restore: impl FnOnce() -> Result<(), Failed>) -> Result<(), Failed> {
+        lock(&self.0).dropped.push(count..usize::MAX);
+        restore()?;
+        let mut book = lock(&self.0);
+        let end = book.acknowledged.len();
+        book.dropped.last_mut().into_iter().for_each(|range| range.end = end);
+        Ok(())
     }
 
     /// Returns the longest time between two acknowledged writes.
@@ -130,8 +156,7 @@ fn write_to(database: Database, node: Ipv4Addr, book: &Weak<Mutex<Book>>) -> io:
         if compared_round != Some(round) {
             let found = client.list()?;
             let mut book = lock(&book);
-            let lost: Vec<_> =
-                book.acknowledged.iter().take(earlier).filter(|(it, _)| !found.contains(it)).collect();
+            let lost = book.lost(earlier, &found);
             if !lost.is_empty() {
                 book.loss = Some(format!("{node} lacks {} of {earlier} writes: {lost:?}", lost.len()));
             }

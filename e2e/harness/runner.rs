@@ -18,7 +18,7 @@ use super::until::let_pass;
 use super::{Context as _, Failed, Machine, SystemdMachine, World, namespaces, vm};
 use crate::bench::BENCHES;
 use crate::scenarios::{
-    APPLICATIONS, CORE, FURTHER, ON_DOCKER, ON_STOCK_SERVERS, QUICK, Scenario, ScenarioSetup,
+    APPLICATIONS, CORE, FURTHER, ON_DOCKER, ON_STOCK_SERVERS, QUICK, SOAK, Scenario, ScenarioSetup,
 };
 
 /// Lines of each log that are shown of a scenario that failed.
@@ -363,6 +363,7 @@ pub fn play(args: &[String]) -> Result<(), Failed> {
         .chain(ON_DOCKER)
         .chain(APPLICATIONS)
         .chain(ON_STOCK_SERVERS)
+        .chain(SOAK)
         .chain(BENCHES);
     let scenario =
         known.find(|scenario| scenario.name == name).or_fail(format_args!("no scenario `{name}`"))?;

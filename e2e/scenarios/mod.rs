@@ -285,6 +285,9 @@ pub const FURTHER: &[Scenario] = &[
 /// Scenarios that run only by name, because they emulate whole machines.
 pub const ON_STOCK_SERVERS: &[Scenario] = &[stock_debian::INSTALL, stock_failover::FAILOVER];
 
+/// The scenario of `cargo xtask soak`, which runs for hours and belongs to no other set.
+pub const SOAK: &[Scenario] = &[mirrors::SOAK];
+
 /// Paths of the product, each with the scenarios that test it.
 pub const AREAS: &[(&[&str], &[Scenario])] = &[
     (
@@ -432,7 +435,7 @@ mod tests {
 
     #[test]
     fn each_scenario_has_a_name_of_its_own() {
-        let all = [QUICK, CORE, FURTHER, APPLICATIONS, ON_DOCKER, ON_STOCK_SERVERS];
+        let all = [QUICK, CORE, FURTHER, APPLICATIONS, ON_DOCKER, ON_STOCK_SERVERS, SOAK];
         let names: Vec<&str> = all.into_iter().flatten().map(|scenario| scenario.name).collect();
         assert_eq!(names.iter().collect::<BTreeSet<_>>().len(), names.len(), "{names:?}");
     }

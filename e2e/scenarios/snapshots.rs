@@ -76,9 +76,14 @@ pub(crate) fn create_store(guest: &Guest, size: &str) -> Result<(), Failed> {
         "mkdir {STORE} && mkfs.ext4 -q {STORE}.img {size} && fallocate -l {size} {STORE}.img"
     ))?;
     guest.shell(&format!("mount -o loop {STORE}.img {STORE} && rmdir {STORE}/lost+found"))?;
+    set_store(guest, STORE)
+}
+
+pub(super) fn set_store(guest: &Guest, directory: &str) -> Result<(), Failed> {
     until("the store is set", STORE_OPENS_WITHIN, || {
-        let set =
-            guest.mill.feed(&["backup", "store", "set", STORE, "--passphrase-file", "-"], "correct horse");
+        let set = guest
+            .mill
+            .feed(&["backup", "store", "set", directory, "--passphrase-file", "-"], "correct horse");
         match set {
             Err(slow) if slow.to_string().contains("couldn't open the backup store in") => Err(slow),
             outcome => Ok(PollResult::Yes(outcome.map(drop))),

@@ -45,6 +45,7 @@ cargo xtask e2e [NAME…]     end-to-end scenarios: the core set, `quick`, `all`
 cargo xtask multipath       the tests of Multipath TCP in a virtual machine, for hosts that turn it off
 cargo xtask asan            the state machine's tests under AddressSanitizer
 cargo xtask sim [ARGS…]     the simulation; --seeds N, --seed S
+cargo xtask soak [MINUTES]  three nodes with PostgreSQL on DRBD, through operations and faults; default: 120 minutes
 cargo xtask bpf             builds the programs for the kernel; needs clang and llvm
 cargo xtask deb             Mill's Debian package, of a release build; with --target aarch64-unknown-linux-gnu for arm64
 cargo xtask dist            a release in target/dist: archives, packages, checksums, install.sh;
@@ -78,6 +79,8 @@ fn run(house: &Workspace, words: &[&str]) -> Result<ExitCode, CommandError> {
         ["multipath"] => prove::multipath(house),
         ["asan"] => prove::asan(house),
         ["sim", args @ ..] => prove::simulation(house, args),
+        ["soak"] => prove::soak(house, "120"),
+        ["soak", minutes] if minutes.parse::<u32>().is_ok() => prove::soak(house, minutes),
         ["bpf"] => bpf::build(house).map(|()| ExitCode::SUCCESS),
         ["deb"] => deb::release(house).map(|()| ExitCode::SUCCESS),
         ["deb", "--target", target] => deb::release_for(house, target).map(|()| ExitCode::SUCCESS),

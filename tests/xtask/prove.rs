@@ -194,6 +194,17 @@ pub(crate) fn scenarios(house: &Workspace, names: &[&str]) -> Result<ExitCode, C
     Ok(code(with_setup(program, house, profile, "run")?.args(names).status()?.success()))
 }
 
+pub(crate) fn soak(house: &Workspace, minutes: &str) -> Result<ExitCode, CommandError> {
+    install::must_be_root()?;
+    install::packages()?;
+    house.build_for_scenarios()?;
+    house.release_build().run()?;
+
+    say(&format!("to watch it: tail -f {}/e2e/run-*/soak/scenario.log", house.target.display()));
+    let runner = runner(house, Profile::Release, "soak")?.args(["--long"]);
+    Ok(code(runner.env("MILL_SOAK_MINUTES", minutes).status()?.success()))
+}
+
 pub(crate) fn bench(house: &Workspace, names: &[&str]) -> Result<ExitCode, CommandError> {
     install::must_be_root()?;
     install::packages()?;

@@ -5,6 +5,7 @@ mod last_resorts;
 mod life_cycle;
 mod protection;
 mod random_faults;
+mod soak;
 mod upgrade;
 
 use std::fs;
@@ -34,6 +35,8 @@ pub(super) const PROTECTION: Scenario =
 
 pub(super) const UPGRADE: Scenario =
     Scenario { name: "mirror_upgrade_bf3ebd3", setup: ScenarioSetup::OlderGuests("bf3ebd3", upgrade::run) };
+
+pub(super) const SOAK: Scenario = Scenario { name: "soak", setup: ScenarioSetup::Guests(soak::run) };
 
 const VOLUME: &str = "shop/data";
 

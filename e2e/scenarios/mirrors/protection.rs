@@ -175,7 +175,7 @@ fn keeps_its_cache_when_both_halt(
 }
 
 /// Ends the daemon, runs a last command, and stops the node's containers and volumes.
-fn halt(node: &Guest, last_command: &str) -> Result<(), Failed> {
+pub(super) fn halt(node: &Guest, last_command: &str) -> Result<(), Failed> {
     end_daemon(node)?;
     node.shell(&format!(r#"{last_command} && "$BINARY" halt"#)).map(drop)
 }

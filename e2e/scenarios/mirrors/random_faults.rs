@@ -71,7 +71,7 @@ fn cut_power(shop: &mut Shop, _: Roles, node: usize) -> Result<(), Failed> {
 }
 
 /// The node returns last.
-fn cut_power_of_several(shop: &mut Shop, _: Roles, node: usize) -> Result<(), Failed> {
+pub(super) fn cut_power_of_several(shop: &mut Shop, _: Roles, node: usize) -> Result<(), Failed> {
     let mut nodes = [1, 2].map(|step| (node + step) % 3).to_vec();
     nodes.retain(|other| *other != pick(&[0, 1, 2]));
     nodes.push(node);
@@ -85,12 +85,12 @@ fn cut_power_of_several(shop: &mut Shop, _: Roles, node: usize) -> Result<(), Fa
     Ok(())
 }
 
-fn cut_off(shop: &mut Shop, _: Roles, node: usize) -> Result<(), Failed> {
+pub(super) fn cut_off(shop: &mut Shop, _: Roles, node: usize) -> Result<(), Failed> {
     partition(&shop.guests[node], &shop.guests)
 }
 
 /// Both ends still reach the third node.
-fn break_link(shop: &mut Shop, roles: Roles, node: usize) -> Result<(), Failed> {
+pub(super) fn break_link(shop: &mut Shop, roles: Roles, node: usize) -> Result<(), Failed> {
     let other = if node == roles.primary { roles.secondary } else { roles.primary };
     partition(&shop.guests[node], &shop.guests[other..=other])
 }
@@ -102,25 +102,25 @@ fn partition(guest: &Guest, others: &[Guest]) -> Result<(), Failed> {
     guest.reconnect()
 }
 
-fn pause(shop: &mut Shop, _: Roles, node: usize) -> Result<(), Failed> {
+pub(super) fn pause(shop: &mut Shop, _: Roles, node: usize) -> Result<(), Failed> {
     shop.guests[node].set_paused(true)?;
     wait_up_to(OUTAGE_MAX);
     shop.guests[node].set_paused(false)
 }
 
 /// The last daemon may have ended a moment ago.
-fn kill_daemon(shop: &mut Shop, _: Roles, node: usize) -> Result<(), Failed> {
+pub(super) fn kill_daemon(shop: &mut Shop, _: Roles, node: usize) -> Result<(), Failed> {
     until("the daemon is killed", RECOVERS_WITHIN, || shop.guests[node].kill_daemon().map(PollResult::Yes))
 }
 
 /// The disk works again after the boot, and lacks the writes in between.
-fn fail_disk(shop: &mut Shop, roles: Roles, node: usize) -> Result<(), Failed> {
+pub(super) fn fail_disk(shop: &mut Shop, roles: Roles, node: usize) -> Result<(), Failed> {
     shop.guests[node].fail_disk()?;
     wait_up_to(OUTAGE_MAX);
     cut_power(shop, roles, node)
 }
 
-fn restore_disk(shop: &mut Shop, _: Roles, node: usize) -> Result<(), Failed> {
+pub(super) fn restore_disk(shop: &mut Shop, _: Roles, node: usize) -> Result<(), Failed> {
     shop.guests[node].take_snapshot()?;
     shop.serves()?;
     shop.guests[node].restore_snapshot()?;
@@ -128,7 +128,7 @@ fn restore_disk(shop: &mut Shop, _: Roles, node: usize) -> Result<(), Failed> {
     shop.guests[node].power_on()
 }
 
-fn cut_during_resync(shop: &mut Shop, roles: Roles, node: usize) -> Result<(), Failed> {
+pub(super) fn cut_during_resync(shop: &mut Shop, roles: Roles, node: usize) -> Result<(), Failed> {
     shop.guests[roles.secondary].cut_power()?;
     shop.guests[roles.secondary].power_on()?;
     // The copy takes only seconds, so the guest itself watches for it.
@@ -157,7 +157,7 @@ fn cut_during_snapshot(shop: &mut Shop, roles: Roles, node: usize) -> Result<(),
     Ok(())
 }
 
-fn pick<T: Copy>(choices: &[T]) -> T {
+pub(super) fn pick<T: Copy>(choices: &[T]) -> T {
     choices[usize::try_from(random(choices.len() as u64)).unwrap_or_default()]
 }
 
@@ -166,7 +166,7 @@ fn wait_up_to(limit: Duration) {
 }
 
 impl Roles {
-    const fn of(self, node: usize) -> &'static str {
+    pub(super) const fn of(self, node: usize) -> &'static str {
         match node {
             _ if node == self.primary => "primary",
             _ if node == self.secondary => "secondary",
