@@ -44,6 +44,7 @@ fn scripts(house: &Workspace) -> Result<Outcome, CommandError> {
         return Ok(Outcome::passed());
     };
     whole(actionlint.within(&house.top).args([
+        ".github/workflows/nightly.yml",
         ".github/workflows/release.yml",
         ".github/workflows/test.yml",
         "config-examples/github-actions/deploy.yml",
