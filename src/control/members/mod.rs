@@ -177,13 +177,11 @@ impl MembershipInput<'_> {
         };
         let sizes = (1..=VOTERS_MAX).step_by(2).filter(|size| *size <= ranked.len());
         let present = self.members.voters.len();
-        let has_dominant_zone =
-            |size: usize| has_dominant_zone(ranked.iter().take(size).map(|(_, node)| *node));
         let is_allowed = |size: &usize| {
             *size <= present
                 || !self.balances_zones()
-                || has_dominant_zone(present)
-                || !has_dominant_zone(*size)
+                || !self.can_spread(present)
+                || !has_dominant_zone(ranked.iter().take(*size).map(|(_, node)| *node))
         };
         let size = sizes.filter(is_allowed).max_by_key(worth).unwrap_or_default();
         ranked.into_iter().take(size).map(|(_, node)| node.facts.id.0).collect()
@@ -206,6 +204,16 @@ impl MembershipInput<'_> {
             };
             ranked.push(left.swap_remove(at));
         }
+    }
+
+    /// Returns true if so many voters could survive the loss of any zone. Managers that are down or drained count, because the
+    /// number of voters doesn't shrink again when they return.
+    fn can_spread(&self, voters: usize) -> bool {
+        let mut managers: BTreeMap<_, usize> = BTreeMap::new();
+        for zone in self.cluster.nodes.values().filter(|node| may_vote(node)).filter_map(|node| node.zone()) {
+            *managers.entry(zone).or_default() += 1;
+        }
+        managers.into_values().map(|count| count.min(voters / 2)).sum::<usize>() >= voters
     }
 
     fn balances_zones(&self) -> bool {

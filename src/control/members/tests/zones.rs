@@ -48,6 +48,18 @@ fn further_managers_in_one_zone_get_no_vote() {
     }
     world.settle();
     assert_eq!(world.members.voters, ids(&[1, 2, 3]));
+
+    for drains in [true, false] {
+        assert!(world.apply(Command::DrainNode { node: NodeId(3), drains }));
+        world.settle();
+    }
+    assert_eq!(world.members.voters, ids(&[1, 2, 3]), "after a drain");
+
+    world.fails(3);
+    world.minute();
+    world.down.clear();
+    world.settle();
+    assert_eq!(world.members.voters, ids(&[1, 2, 3]), "after an outage");
 }
 
 #[test]
