@@ -55,6 +55,8 @@ pub enum Presence {
     Data,
     /// A volume that is being moved to the node.
     ArrivingData,
+    /// The anonymous volumes of one of several replicas. They keep rivals away, but attract no follower.
+    ReplicaData,
     /// A mirror or a standby copy of a volume.
     Copy,
 }

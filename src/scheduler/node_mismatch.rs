@@ -94,6 +94,24 @@ pub enum NodeMismatch {
     },
 }
 
+impl NodeMismatch {
+    /// Returns true if the node lacks resources or a host port, for the replica or for its sidecar.
+    pub fn is_lack_of_room(&self) -> bool {
+        match self {
+            Self::Sidecar { mismatch, .. } => mismatch.is_lack_of_room(),
+            other => matches!(
+                other,
+                Self::Cpu { .. }
+                    | Self::Memory { .. }
+                    | Self::Devices { .. }
+                    | Self::TooSmall { .. }
+                    | Self::HostPorts { .. }
+                    | Self::Previews
+            ),
+        }
+    }
+}
+
 impl fmt::Display for NodeMismatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -165,7 +183,7 @@ impl fmt::Display for NodeMismatch {
 const fn describe(presence: Presence) -> &'static str {
     match presence {
         Presence::Replica | Presence::LeavingReplica => "runs",
-        Presence::Data | Presence::ArrivingData => "has the data of",
+        Presence::Data | Presence::ArrivingData | Presence::ReplicaData => "has the data of",
         Presence::Copy => "has a copy for the failover of",
     }
 }

@@ -10,6 +10,7 @@ use mill_model::{NodeId, Phase, ProjectName, ProjectSpec, ServiceSpec, VolumeId,
 use mill_scheduler::{NodeView, Presence, Request, Rival, max_per_node};
 
 use super::DownNodes;
+use super::handover::own_slots;
 
 pub(super) fn track_all(cluster: &Cluster, nodes: &mut [NodeView<'_>]) {
     let deploys = cluster.active_deploys();
@@ -66,6 +67,12 @@ fn track_data(cluster: &Cluster, nodes: &mut [NodeView<'_>], project: &ProjectNa
         for (node, presence) in volumes_of(cluster, project, service).iter().flat_map(|id| sites(cluster, id))
         {
             add(nodes, node, (project, service), presence);
+        }
+        if service.replicas > 1 {
+            for slot in own_slots(cluster, project, service, service.replicas) {
+                let node = slot.volumes.values().next().map(|(_, volume)| volume.node);
+                node.into_iter().for_each(|node| add(nodes, node, (project, service), Presence::ReplicaData));
+            }
         }
     }
 }

@@ -3,14 +3,15 @@
 //! # Why
 //! - **A service's only replica waits for its volumes**, as it does for named ones. It may be a database, which must not
 //!   start empty because its node was unreachable for a few seconds.
-//! - **One of several replicas fails over** with other volumes. Its old ones stay on their node.
+//! - **One of several replicas fails over** with other volumes. Its old ones stay on their node. While that node is up, the
+//!   replica waits for room there. A new placement rule sends it elsewhere, and the deploy needs consent for that.
 
 use std::sync::Arc;
 
 use mill_fsm::anonymous::Slot;
-use mill_fsm::{Alloc, Cluster, Runnable, Version};
-use mill_model::{ContainerSpec, NodeId, Workload};
-use mill_scheduler::VolumeSite;
+use mill_fsm::{Alloc, Cluster, Runnable, Target, Version};
+use mill_model::{ContainerSpec, NodeId, ProjectName, ServiceSpec, Workload};
+use mill_scheduler::{NodeMismatch, Unplaceable, VolumeSite};
 
 use super::placement::{self, DownNodes, PlacementRequest};
 use super::sidecars::{self, Sidecars};
@@ -22,8 +23,33 @@ pub(super) struct Handover<'a> {
     pub(super) volume: Option<VolumeSite<'a>>,
     /// False while the previous replica is stopping, or the data is being moved.
     pub(super) is_ready: bool,
-    /// True if the replica waits for this node instead of starting without the data.
-    pub(super) is_required: bool,
+    wait: Wait,
+}
+
+/// The refusals despite which a replica waits for the node, instead of starting without the data.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Wait {
+    Never,
+    ForRoom,
+    /// Also until the replicas leave that `apart-from` or `max-per-node` forbids beside it.
+    ForRoomAndNeighbours,
+    Always,
+}
+
+impl Handover<'_> {
+    /// Returns true if the replica waits for this node, although the node has refused it.
+    pub(super) fn is_awaited(&self, refused: &Unplaceable) -> bool {
+        let is_neighbour = |misfit: &NodeMismatch| {
+            matches!(misfit, NodeMismatch::Rival { .. } | NodeMismatch::MaxPerNode { .. })
+        };
+        let mut misfits = refused.misfits.values();
+        match self.wait {
+            Wait::Never => false,
+            Wait::ForRoom => misfits.any(NodeMismatch::is_lack_of_room),
+            Wait::ForRoomAndNeighbours => misfits.any(|it| it.is_lack_of_room() || is_neighbour(it)),
+            Wait::Always => true,
+        }
+    }
 }
 
 /// Returns true if a replica must end before its successor of version `next` starts, whatever the update's order is.
@@ -93,22 +119,45 @@ pub(super) fn pending<'a>(
             node: old.node,
             volume: None,
             is_ready: !old.is_live(),
-            is_required: is_seed(old),
+            wait: if is_seed(old) { Wait::Always } else { Wait::Never },
         };
         return usable.map(handover).collect();
     }
     let slots = cluster.slots(wanted.workload, container);
-    let sites = slots.iter().filter(|slot| !slot.is_taken()).filter_map(|slot| site_of(cluster, slot));
-    let handover = |site: VolumeSite<'a>| Handover {
-        node: site.node,
-        volume: Some(site),
-        is_ready: site.user.is_none() && !site.is_in_transfer,
-        is_required: false,
+    let replicas = target_of_owner(cluster, wanted).map_or(0, |target| target.replicas);
+    let wait = if changes_rules(cluster, &wanted.workload.project) {
+        Wait::ForRoom
+    } else {
+        Wait::ForRoomAndNeighbours
     };
+    let handover = |(position, slot): (u32, &Slot<'a>)| {
+        let site = site_of(cluster, slot)?;
+        Some(Handover {
+            node: site.node,
+            volume: Some(site),
+            is_ready: site.user.is_none() && !site.is_in_transfer,
+            wait: if position < replicas && !is_disposable(cluster, slot) { wait } else { Wait::Never },
+        })
+    };
+    let free = (0..).zip(&slots).filter(|(_, slot)| !slot.is_taken()).filter_map(handover);
     // A single replica doesn't choose among slots: see `only_site`.
     let choices = if is_single { 1 } else { usize::MAX };
     let is_busy = is_single && slots.first().is_some_and(Slot::is_taken);
-    sites.take(choices).filter(|site| !is_busy && is_up(site.node)).map(handover).collect()
+    free.take(choices).filter(|handover| !is_busy && is_up(handover.node)).collect()
+}
+
+/// Returns the slots that so many replicas of a service have or get, without those that may be lost.
+pub(super) fn own_slots<'a>(
+    cluster: &'a Cluster,
+    project: &ProjectName,
+    service: &ServiceSpec,
+    replicas: u32,
+) -> Vec<Slot<'a>> {
+    let workload = Workload { project: project.clone(), name: service.name.clone() };
+    let mut slots = cluster.slots(&workload, &service.container);
+    slots.truncate(replicas as usize);
+    slots.retain(|slot| !is_disposable(cluster, slot));
+    slots
 }
 
 /// Returns the anonymous volume that ties a service's only replica to its node.
@@ -135,8 +184,24 @@ pub(super) fn site_of<'a>(cluster: &'a Cluster, slot: &Slot<'a>) -> Option<Volum
 
 fn is_single(cluster: &Cluster, wanted: PlacementRequest<'_>) -> bool {
     let Runnable::Service(spec) = wanted.runnable else { return false };
-    let name = spec.container.network_owner().unwrap_or(&wanted.workload.name).clone();
-    let target = stored_target(cluster, &Workload { project: wanted.workload.project.clone(), name });
+    let target = target_of_owner(cluster, wanted);
     let is_per_node = |version: Version| matches!(cluster.runnables.get(&version.hash), Some(Runnable::Service(it)) if it.per_node);
     !spec.per_node && target.is_some_and(|target| target.replicas <= 1 && !is_per_node(target.version))
+}
+
+/// A sidecar has as many replicas as its owner.
+fn target_of_owner(cluster: &Cluster, wanted: PlacementRequest<'_>) -> Option<Target> {
+    let name = wanted.runnable.container().network_owner().unwrap_or(&wanted.workload.name).clone();
+    stored_target(cluster, &Workload { project: wanted.workload.project.clone(), name })
+}
+
+fn is_disposable(cluster: &Cluster, slot: &Slot<'_>) -> bool {
+    slot.volumes.values().all(|(id, _)| cluster.is_disposable(id))
+}
+
+fn changes_rules(cluster: &Cluster, project: &ProjectName) -> bool {
+    cluster.active_deploy(project).is_some_and(|deploy| {
+        let mut services = deploy.target.services.iter();
+        services.any(|new| deploy.before.get(&new.name).is_some_and(|old| old.spec.place != new.place))
+    })
 }

@@ -270,36 +270,36 @@ impl<'a> Placer<'a> {
             return vec![];
         }
         let mut placed = vec![];
-        let sidecars = Sidecars::of(self.cluster, wanted.workload);
-        let mut pending = [wanted]
-            .into_iter()
-            .chain(sidecars.requests())
-            .map(|it| handover::pending(self.cluster, self.down, it));
-        for handover in pending.find(|all| !all.is_empty()).unwrap_or_default() {
+        for handover in handovers(self.cluster, self.down, wanted) {
             if placed.len() == replicas || !handover.is_ready {
                 return placed;
             }
             match self.reserve_for(wanted, &handover) {
-                Some(node) => placed.push(node),
-                None if handover.is_required => return placed,
-                None => {}
+                Ok(node) => placed.push(node),
+                Err(refused) if handover.is_awaited(&refused) => return placed,
+                Err(_) => {}
             }
         }
         placed.extend(self.reserve(wanted, replicas - placed.len()));
         placed
     }
 
-    fn reserve_for(&mut self, wanted: PlacementRequest<'_>, handover: &Handover<'_>) -> Option<NodeId> {
+    fn reserve_for(
+        &mut self,
+        wanted: PlacementRequest<'_>,
+        handover: &Handover<'_>,
+    ) -> Result<NodeId, Unplaceable> {
         let project = &wanted.workload.project;
         let container = wanted.runnable.container();
         let nodes = self.nodes.get_or_insert_with(|| views(self.cluster, self.down));
-        let only = std::slice::from_mut(nodes.iter_mut().find(|view| view.id == handover.node)?);
+        let only = nodes.iter_mut().find(|view| view.id == handover.node);
+        let only = only.map(std::slice::from_mut).unwrap_or_default();
         let site = self.volumes.site(wanted.workload, container).or(handover.volume);
         let placed = self.placed.entry((wanted.workload.clone(), wanted.version)).or_default();
-        let node = wanted.candidates_with(only, &self.volumes, placed, site).place(only).ok()?;
+        let node = wanted.candidates_with(only, &self.volumes, placed, site).place(only)?;
         placed.push(node);
         self.volumes.note(project, container, node);
-        Some(node)
+        Ok(node)
     }
 
     /// Room for so many replicas, or as many as there is room for.
@@ -384,7 +384,22 @@ pub(super) fn refusal(
         let served: BTreeSet<NodeId> = replicas(cluster, wanted.workload, wanted.version).collect();
         nodes.retain(|node| !served.contains(&node.id));
     }
-    wanted.candidates(&nodes, &VolumeSites::new(cluster), &[]).place(&mut nodes).err()
+    let volumes = VolumeSites::new(cluster);
+    let by_data = |handover: &Handover<'_>| {
+        let mut nodes = nodes.clone();
+        let refused = wanted.candidates_with(&nodes, &volumes, &[], Some(handover.volume?)).place(&mut nodes);
+        refused.err().filter(|refused| handover.is_awaited(refused))
+    };
+    let by_data = handovers(cluster, down, wanted).first().and_then(by_data);
+    wanted.candidates(&nodes, &volumes, &[]).place(&mut nodes).err().or(by_data)
+}
+
+/// Returns the data for the next replicas of a service, or else that for its sidecars.
+fn handovers<'a>(cluster: &'a Cluster, down: &DownNodes, wanted: PlacementRequest<'_>) -> Vec<Handover<'a>> {
+    let sidecars = Sidecars::of(cluster, wanted.workload);
+    let mut all =
+        [wanted].into_iter().chain(sidecars.requests()).map(|it| handover::pending(cluster, down, it));
+    all.find(|pending| !pending.is_empty()).unwrap_or_default()
 }
 
 /// Returns true if one replica could be placed after `old` has ended.

@@ -6,15 +6,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use mill_fsm::Cluster;
 use mill_fsm::anonymous::Slot;
 use mill_fsm::volume::Volume;
-use mill_model::spec::{Place, VolumeUser};
+use mill_fsm::{Cluster, Node};
+use mill_model::spec::{Place, VolumeUser, apart_from, companions};
 use mill_model::{
     ContainerSpec, NodeId, ProjectName, ProjectSpec, ServiceSpec, VolumeId, Workload, WorkloadName,
 };
 use mill_scheduler::{CandidateNodes, NodeMismatch, NodeView, Request, Unplaceable, max_per_node};
 
+use super::handover::own_slots;
 use super::placement::{coming_spec, host_port_clash};
 use super::transfers::{VolumeGroup, ids_of};
 use super::{affinity, meets_constraints};
@@ -142,8 +143,8 @@ pub(super) fn nodes_of_siblings(
     others.map(|(id, volume)| next_node(cluster, id, volume)).collect()
 }
 
-/// Finds a replica's volume on a node that a deploy's new constraints exclude. One of several replicas doesn't wait for its volume,
-/// and would start with an empty one.
+/// Finds a replica's volume on a node that a deploy's new placement rules exclude. One of several replicas doesn't wait for its
+/// volume then, and would start with an empty one.
 pub fn excluded_replica_volume<'a>(
     cluster: &'a Cluster,
     target: &ProjectSpec,
@@ -159,13 +160,32 @@ pub fn excluded_replica_volume<'a>(
         target.services.iter().filter(|it| it.container.network_owner().unwrap_or(&it.name) == owner);
     let changed = partners.filter(|it| last.service(&it.name).is_none_or(|old| old.place != it.place));
 
-    let slots = cluster
-        .slots(&Workload { project: target.name.clone(), name: service.name.clone() }, &service.container);
-    let mut volumes = slots.into_iter().take(replicas as usize).flat_map(|slot| slot.volumes.into_values());
-    volumes.find(|(id, volume)| {
-        let node = cluster.nodes.get(&volume.node).filter(|_| !cluster.is_disposable(id));
-        node.is_some_and(|node| changed.clone().any(|it| !meets_constraints(node, &it.place)))
+    let slots = own_slots(cluster, &target.name, service, replicas);
+    let kept = |slot: Slot<'a>| slot.volumes.into_values().find(|(id, _)| !cluster.is_disposable(id));
+    let volumes: Vec<_> = slots.into_iter().filter_map(kept).collect();
+    volumes.iter().copied().find(|(_, volume)| {
+        let replicas = volumes.iter().filter(|(_, other)| other.node == volume.node).count();
+        let node = cluster.nodes.get(&volume.node);
+        node.is_some_and(|node| changed.clone().any(|it| !may_stay(cluster, target, it, node, replicas)))
     })
+}
+
+/// Returns true if a service's rules allow so many replicas on a node, beside the services that run there now.
+fn may_stay(
+    cluster: &Cluster,
+    target: &ProjectSpec,
+    service: &ServiceSpec,
+    node: &Node,
+    replicas: usize,
+) -> bool {
+    let is_here = |name: &WorkloadName| {
+        let workload = Workload { project: target.name.clone(), name: name.clone() };
+        cluster.allocs_of(&workload).any(|alloc| alloc.is_wanted() && alloc.node == node.facts.id)
+    };
+    meets_constraints(node, &service.place)
+        && max_per_node(&service.name, &service.place).is_none_or(|max| replicas <= max as usize)
+        && !apart_from(&service.place).any(|name| *name != service.name && is_here(name))
+        && companions(&service.place).all(is_here)
 }
 
 /// A sidecar has as many replicas as its owner.

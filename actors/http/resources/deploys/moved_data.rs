@@ -62,11 +62,10 @@ fn of_constraints(cluster: &Cluster, target: &ProjectSpec) -> Notes {
     for service in &target.services {
         let Some((id, volume)) = excluded_replica_volume(cluster, target, service) else { continue };
         let message = format!(
-            "a replica would start empty: its volume {id} is on {}, which the new constraints exclude",
+            "a replica would start empty: its volume {id} is on {}, which the new placement rules exclude",
             volume.node_name
         );
-        let hint =
-            "first deploy constraints that allow both the old and the new nodes, and use `mill volume move`";
+        let hint = "first deploy rules that allow both the old and the new nodes, and use `mill volume move`";
         notes.insert(service.name.clone(), vec![Warning::new(WarningCode::DataDetached, message, hint)]);
     }
     notes

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use mill_fsm::Alloc;
-use mill_model::ServiceSpec;
 use mill_model::spec::{AnonymousVolume, MountAccess, NodeMount, Place, UpdateOrder, VolumeKind};
+use mill_model::{RunAction, ServiceSpec};
 
 use super::volumes::{mounting, three_nodes};
 use super::*;
@@ -71,6 +71,68 @@ fn one_of_several_replicas_fails_over_and_a_single_one_waits() {
         deploy(&mut world, with_volume("v2", count));
         assert_eq!(volumes(&world), current, "an update doesn't return to outdated data");
         assert_eq!(world.cluster.volumes.len(), stored);
+    }
+}
+
+#[test]
+fn one_of_several_replicas_waits_for_room_beside_its_volume() {
+    let mut world = three_nodes();
+    deploy(&mut world, with_volume("v1", 2));
+    let (first, home) = (volumes(&world), replicas(&world)[0].node);
+    deploy(&mut world, with_volume("v1", 0));
+
+    let node = &world.cluster.nodes[&home];
+    let mut filler = service("filler", "filler", 1, &[]);
+    filler.place = vec![Place::Node { name: node.facts.name.clone() }];
+    filler.container.resources.memory = node.free().memory;
+    world.begin(&project("other", vec![filler], vec![]), DeployKind::Deploy);
+    world.settle("other/filler");
+    deploy(&mut world, with_volume("v1", 2));
+    assert_eq!(world.cluster.volumes.len(), 2, "no replica starts empty");
+    let workload = Workload { project: "shop".parse().unwrap(), name: "db".parse().unwrap() };
+    let refused = explain(&world.cluster, &world.down, &workload).unwrap();
+    assert!(refused.waits_for_volume().is_some(), "{refused:?}");
+
+    world.begin(&project("other", vec![], vec![]), DeployKind::Undeploy);
+    world.settle("shop/db");
+    assert_eq!(volumes(&world), first);
+}
+
+#[test]
+fn rival_leaves_the_volumes_of_stopped_replicas_alone() {
+    let mut world = three_nodes();
+    let mut deploy_with_web = |image, action| {
+        let place = vec![Place::ApartFrom { service: "db".parse().unwrap() }];
+        let web = ServiceSpec { place, ..service("web", image, 2, &["db"]) };
+        let kind = DeployKind::Up { actions: [("db".parse().unwrap(), action)].into() };
+        world.begin(&project("shop", vec![with_volume("v1", 2), web], vec![]), kind);
+        world.settle("shop/web");
+        (world.spread("shop/web").len(), replicas(&world).len(), world.cluster.volumes.len())
+    };
+    assert_eq!(deploy_with_web("w1", RunAction::Start), (1, 2, 2));
+    assert_eq!(deploy_with_web("w1", RunAction::Stop), (1, 0, 2));
+    assert_eq!(deploy_with_web("w2", RunAction::Stop), (1, 0, 2));
+    assert_eq!(deploy_with_web("w2", RunAction::Start), (1, 2, 2));
+}
+
+#[test]
+fn each_new_rule_that_leaves_a_volume_behind_is_reported() {
+    let mut world = World::new();
+    let both = |db| project("shop", vec![db, service("web", "web", 1, &[])], vec![]);
+    world.begin(&both(with_volume("v1", 2)), DeployKind::Deploy);
+    world.settle("shop/db");
+
+    for (rule, is_reported) in [
+        (Place::MaxPerNode { replicas: 1 }, true),
+        (Place::MaxPerNode { replicas: 2 }, false),
+        (Place::ApartFrom { service: "db".parse().unwrap() }, true),
+        (Place::ApartFrom { service: "web".parse().unwrap() }, true),
+        (Place::Beside { service: "web".parse().unwrap() }, false),
+        (Place::Beside { service: "new".parse().unwrap() }, true),
+    ] {
+        let db = ServiceSpec { place: vec![rule], ..with_volume("v1", 2) };
+        let excluded = excluded_replica_volume(&world.cluster, &both(db.clone()), &db);
+        assert_eq!(excluded.is_some(), is_reported, "{:?}", db.place);
     }
 }
 
