@@ -100,7 +100,8 @@ impl DeployContext<'_, '_, '_> {
             None => 0,
         };
         let input = RolloutInput::new(self.facts, &workload, target, update);
-        let input = input.passing_over_lost(may_be_lost).keeping_what_serves();
+        let input = input.passing_over_lost(may_be_lost).within_limit_per_node(target, self.facts.down);
+        let input = input.keeping_what_serves();
         let rollout = input.rollout();
         let RolloutStatus::Going(actions) = rollout.next_ignoring_failures() else {
             input.stop_passed_over(StopReason::RolledBack, self.decision);

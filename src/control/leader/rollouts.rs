@@ -3,8 +3,8 @@
 use mill_fsm::level::REBALANCE;
 use mill_fsm::{Alloc, Cluster, Command, StopReason, Target, Version};
 use mill_model::spec::{Update, UpdateOrder, defaults};
-use mill_model::{AllocId, DeployId, Phase, Timestamp, Workload};
-use mill_scheduler::{Action, Health, Replica, Rollout, RolloutStatus};
+use mill_model::{AllocId, DeployId, NodeId, Phase, Timestamp, Workload};
+use mill_scheduler::{Action, Health, Replica, Rollout, RolloutStatus, max_per_node};
 
 use super::affinity::is_parted;
 use super::handover::must_stop_first;
@@ -15,7 +15,7 @@ use super::placement::{
 use super::readiness::replica;
 use super::shutdowns::is_left_to_finish;
 use super::sidecars::Sidecars;
-use super::{Decision, LeaderInput};
+use super::{Decision, LeaderInput, meets_constraints};
 
 /// Replicas of one service, seen from the version that shall run.
 pub(super) struct RolloutInput<'a> {
@@ -160,6 +160,37 @@ impl<'a> RolloutInput<'a> {
             self.passed_over = lost;
         }
         self
+    }
+
+    /// Lets a start-first deploy finish with as many replicas as `max-per-node` allows on the remaining nodes, if version `from`
+    /// can't have more either. The missing ones are placed after the deploy, when a node returns.
+    pub(super) fn within_limit_per_node(mut self, from: Option<Target>, down: &DownNodes) -> Self {
+        let Some((to, from)) = self.to.zip(from).filter(|_| self.order == UpdateOrder::StartFirst) else {
+            return self;
+        };
+        if let Some((new, old)) = self.replicas_max(to, down).zip(self.replicas_max(from, down))
+            && (old.max(1)..to.replicas).contains(&new)
+            && to.replicas <= from.replicas
+        {
+            self.to = Some(Target { replicas: new, ..to });
+            self.keep = self.keep.min(new);
+        }
+        self
+    }
+
+    /// Returns the number of replicas that a version's `max-per-node` allows now. `None` if it has no such rule.
+    fn replicas_max(&self, target: Target, down: &DownNodes) -> Option<u32> {
+        let place = self.cluster.runnables.get(&target.version.hash)?.place();
+        let per_node = max_per_node(&self.workload.name, place)?;
+        let has_replica = |node: NodeId| {
+            let mut replicas = self.cluster.allocs_of(self.workload);
+            replicas.any(|it| it.node == node && it.is_wanted() && it.status.phase != Phase::Lost)
+        };
+        let nodes = self.cluster.nodes.values().filter(|node| {
+            let is_ready = node.takes_work() && !down.contains(&node.facts.id);
+            meets_constraints(node, place) && (is_ready || has_replica(node.facts.id))
+        });
+        Some(per_node.saturating_mul(u32::try_from(nodes.count()).ok()?))
     }
 
     /// Orders the stop of the replicas that were passed over and have another version.

@@ -94,6 +94,29 @@ fn follower_moves_with_its_companion_and_keeps_serving() {
 }
 
 #[test]
+fn service_with_one_replica_per_node_takes_a_fix_while_a_node_is_down() {
+    let limited = |image| ServiceSpec {
+        place: vec![Place::MaxPerNode { replicas: 1 }],
+        ..service("web", image, 3, &[])
+    };
+    let mut world = three_nodes();
+    world.fails.push(("broken", Failure::Exited { code: 1 }));
+    deploy(&mut world, vec![limited("v1")]);
+    world.down.insert(NodeId(3));
+    world.settle("shop/web");
+
+    for (image, outcome) in [("v2", Outcome::Succeeded), ("broken", Outcome::Failed)] {
+        let id = world.begin(&project("shop", vec![limited(image)], vec![]), DeployKind::Deploy);
+        assert_eq!(world.settle("shop/web"), 2);
+        assert_eq!((world.outcome(id), world.images("shop/web")), (outcome, vec!["v2".to_owned(); 2]));
+    }
+
+    world.down.clear();
+    world.settle("shop/web");
+    assert_eq!(world.images("shop/web"), ["v2"; 3]);
+}
+
+#[test]
 fn limit_per_node_holds_in_updates_and_leaves_a_replica_waiting() {
     for order in [UpdateOrder::StartFirst, UpdateOrder::StopFirst] {
         let mut world = three_nodes();
