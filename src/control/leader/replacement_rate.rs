@@ -45,7 +45,7 @@ pub(super) fn admitted_nodes(facts: &LeaderInput<'_>, decision: &mut Decision) -
     admitted
 }
 
-fn is_unreachable(facts: &LeaderInput<'_>, node: NodeId) -> bool {
+pub(super) fn is_unreachable(facts: &LeaderInput<'_>, node: NodeId) -> bool {
     facts.outages.get(&node).is_some_and(|outage| outage.machine == Reachability::Unreachable)
 }
 

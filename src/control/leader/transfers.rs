@@ -23,7 +23,7 @@ use super::mirrors::{REPLACE_AFTER, replacement_time, switch_target};
 use super::node_views::views_without;
 use super::placement::{DownNodes, drains_volumes};
 use super::volume_users::{nodes_of_siblings, reserve_users, undeployed_veto};
-use super::{Decision, LeaderInput, MirrorRoom, affinity, disks, mirror_room};
+use super::{Decision, LeaderInput, MirrorRoom, affinity, disks, disposable, mirror_room};
 use crate::prefetch::PrefetchState;
 
 /// Volumes of a project that need one node, with their sizes.
@@ -237,6 +237,9 @@ fn next_step(
     match transfer.state {
         // Nodes of version 0.1 begin such a move of a deleted volume.
         _ if transfer.volumes.is_empty() => Some(TransferStep::Fail("the volume is deleted".to_owned())),
+        _ if disposable::is_delayed_by(facts, idle, transfer) => {
+            Some(TransferStep::Fail("the volume's node is down".to_owned()))
+        }
         TransferState::Paused { .. } if is_away => Some(TransferStep::Resume),
         TransferState::Copying | TransferState::Copied if let Some(at) = abandon_time(facts, transfer) => {
             if facts.now < at {

@@ -92,6 +92,46 @@ fn completed_job_frees_a_disposable_volume_and_sets_the_new_one_up() {
     }
 }
 
+fn cache(replicas: u32) -> Arc<ProjectSpec> {
+    let web =
+        ServiceSpec { replicas, disposable: vec!["/files".to_owned()], ..mounting("web", &["files"], false) };
+    project("shop", vec![web], vec![])
+}
+
+#[test]
+fn disposable_volume_of_a_stopped_service_is_discarded_when_that_starts() {
+    for is_removed in [false, true] {
+        let mut world = deployed(cache(1).services.clone());
+        let home = replica(&world, "web").node;
+        world.begin(&cache(0), DeployKind::Deploy);
+        world.settle("shop/web");
+        world.down.insert(home);
+        if is_removed {
+            world.apply(Command::RemoveNode(home)).unwrap();
+        }
+        world.settle("shop/web");
+        assert!(world.cluster.volumes.values().map(|it| it.node).eq([home]), "the node may return in time");
+
+        world.begin(&cache(1), DeployKind::Deploy);
+        world.settle("shop/web");
+        assert_eq!(world.healthy("shop/web").len(), 1);
+    }
+}
+
+#[test]
+fn disposable_volume_is_discarded_if_its_node_fails_during_a_move() {
+    let mut world = deployed(cache(1).services.clone());
+    let home = replica(&world, "web").node;
+    world.apply(Command::DrainNode { node: home, drains: true }).unwrap();
+    world.decide();
+    assert_eq!(world.cluster.active_transfers().count(), 1);
+
+    world.down.insert(home);
+    world.settle("shop/web");
+    assert_eq!(world.healthy("shop/web").len(), 1);
+    assert_ne!(replica(&world, "web").node, home);
+}
+
 #[test]
 fn disposable_volume_that_a_task_fills_does_not_survive() {
     for read_only in [false, true] {
