@@ -131,8 +131,10 @@ impl<'a> Layout<'a> {
                 let running =
                     wanted().filter(|it| !matches!(it.status.phase, Phase::Lost | Phase::Completed));
                 let nodes: Vec<NodeId> = running.map(|alloc| alloc.node).collect();
-                let has_ended =
-                    nodes.is_empty() && wanted().any(|alloc| alloc.status.phase == Phase::Completed);
+                // A service that has given up after a crash is meant to run.
+                let has_ended = nodes.is_empty()
+                    && wanted()
+                        .any(|it| it.status.phase == Phase::Completed && !it.status.is_out_of_restarts());
                 Placed {
                     spec: &service.spec,
                     nodes: (service.target().replicas > 0 && !has_ended).then_some(nodes),

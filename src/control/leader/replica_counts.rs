@@ -40,6 +40,9 @@ pub(super) fn reconcile_services(facts: &LeaderInput<'_>, placing: &mut Placer<'
         for (name, service) in &project.services {
             let workload = Workload { project: project.name.clone(), name: name.clone() };
             let target = service.target();
+            if service.spec.requires_high_availability() && !in_work(deploy, name) {
+                stop_interrupted(facts, &workload, decision);
+            }
             let cause = || RolloutCause {
                 deploy: project.history.back().map_or(DeployId(0), |past| past.deploy),
                 old: StopReason::Replaced,
@@ -67,6 +70,16 @@ pub(super) fn reconcile_services(facts: &LeaderInput<'_>, placing: &mut Placer<'
         }
     }
     orphans(facts, &active, decision);
+}
+
+/// Stops the replicas that a reboot has ended for good. The next decision replaces them.
+fn stop_interrupted(facts: &LeaderInput<'_>, workload: &Workload, decision: &mut Decision) {
+    let replicas =
+        facts.cluster.allocs_of(workload).filter(|it| it.is_wanted() && facts.cluster.was_interrupted(it));
+    let allocs: Vec<AllocId> = replicas.map(|alloc| alloc.id.clone()).collect();
+    if !allocs.is_empty() {
+        decision.commands.push(Command::StopAllocs { allocs, reason: StopReason::Replaced });
+    }
 }
 
 /// Returns true if the project's running deploy is changing this service now.

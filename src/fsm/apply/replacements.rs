@@ -5,7 +5,7 @@
 //!   placed as completed, and no node starts it. So it follows its volumes, and everything that counts replicas sees it.
 //! - A replica with dependencies is placed at once, and only its start waits. No other replica can take its room meanwhile.
 
-use mill_model::{AllocId, Ended, Phase};
+use mill_model::{AllocId, Ended, Failure, Phase};
 
 use crate::alloc::Alloc;
 use crate::cluster::Cluster;
@@ -40,9 +40,19 @@ impl Cluster {
         CommandOutput::Plain
     }
 
+    /// Returns true if a replica has ended only because its node went down, and its service must survive that. Docker would leave
+    /// one with `restart: "no"` stopped after the boot, but the replica would have been replaced if the node had stayed down.
+    pub fn was_interrupted(&self, alloc: &Alloc) -> bool {
+        alloc.completed_with().is_some_and(|end| end.failure == Some(Failure::NodeDown)) && {
+            let project = self.projects.get(&alloc.workload.project);
+            let service = project.and_then(|it| it.services.get(&alloc.workload.name));
+            service.is_some_and(|it| it.spec.requires_high_availability())
+        }
+    }
+
     /// Returns the value of [`Alloc::completion`] for a replica that leaves its node.
     pub(super) fn completion_to_keep(&self, alloc: &Alloc) -> Option<Ended> {
-        alloc.completed_with().filter(|_| self.level >= REPLACEMENTS).cloned()
+        alloc.completed_with().filter(|_| self.level >= REPLACEMENTS && !self.was_interrupted(alloc)).cloned()
     }
 
     fn inherited_completion(&self, new: &Alloc) -> Option<&Ended> {
@@ -58,7 +68,7 @@ impl Cluster {
 
         let earlier = self.allocs_of(&new.workload).filter(|old| old.index == new.index && !old.is_task);
         let old = earlier.max_by_key(|old| (old.is_wanted(), old.placed_at))?;
-        if old.version != new.version {
+        if old.version != new.version || self.was_interrupted(old) {
             return None;
         }
         // With start-first, it is stopped only after its successor is placed.

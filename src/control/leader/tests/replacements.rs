@@ -1,6 +1,7 @@
 //! Tests replicas that replace others outside a deploy.
 
 use mill_fsm::Alloc;
+use mill_model::availability::Availability;
 use mill_model::spec::UpdateOrder;
 use mill_model::{Ended, Incarnation, TaskSpec, Term};
 
@@ -26,9 +27,12 @@ pub(super) fn replica(world: &World, service: &str) -> Arc<Alloc> {
 
 /// Lets a service's newest replica exit with 0.
 pub(super) fn complete(world: &mut World, service: &str) {
+    complete_with(world, service, None);
+}
+
+fn complete_with(world: &mut World, service: &str, failure: Option<Failure>) {
     let alloc = replica(world, service);
-    let end =
-        Ended { incarnation: Incarnation(1), failure: None, at: world.now, code: Some(0), overdue: false };
+    let end = Ended { incarnation: Incarnation(1), failure, at: world.now, code: Some(0), overdue: false };
     let revision = alloc.status.revision + 1;
     let status =
         AllocStatus { phase: Phase::Completed, revision, last_end: Some(end), ..alloc.status.clone() };
@@ -62,6 +66,18 @@ fn completed_replica_leaves_its_node_without_running_again() {
             let new = replica(&world, "job");
             assert!(new.node != old.node && new.is_wanted() && !world.cluster.allocs[&old.id].is_live());
             assert!(new.status.phase == Phase::Completed && !is_ordered(&world, "job"), "{order:?}: {new:?}");
+        }
+    }
+}
+
+#[test]
+fn replica_that_a_reboot_has_ended_runs_again_only_with_high_availability() {
+    for order in [UpdateOrder::StartFirst, UpdateOrder::StopFirst] {
+        for (availability, phase) in [(None, Phase::Completed), (Some(Availability::High), Phase::Healthy)] {
+            let mut world = deployed(vec![ServiceSpec { availability, ..job("job1", order) }]);
+            complete_with(&mut world, "job", Some(Failure::NodeDown));
+            world.settle("shop/job");
+            assert_eq!(replica(&world, "job").status.phase, phase, "{order:?}");
         }
     }
 }
