@@ -169,7 +169,8 @@ fn refuse_last_image_copy(cluster: &Cluster, node: &Node) -> Answer<()> {
 /// A removal ends a node's replicas at once, so a scheduler's replacement would start beside it. Only the user knows that a machine is off.
 fn refuse_lease_holder(server: &Server, cluster: &Cluster, node: &Node, force: bool) -> Answer<()> {
     let is_down = node.state == NodeState::Down;
-    let holder = cluster.allocs_on(node.id).find(|alloc| alloc.is_live() && holds_lease(cluster, alloc));
+    let mut running = cluster.allocs_on(node.id).filter(|it| it.is_live() && it.completed_with().is_none());
+    let holder = running.find(|alloc| holds_lease(cluster, alloc));
     let Some(holder) = holder.filter(|_| !(force && is_down)) else { return Ok(()) };
 
     let (name, seconds) = (&node.name, server.timings.lost_replica_grace.as_secs());
