@@ -22,7 +22,7 @@ use crate::{View, client_paths, node_name};
 
 /// Returns a verdict for each project that runs. A single node needs none, unless a project requires more.
 pub fn verdicts(view: &View<'_>) -> Vec<Verdict> {
-    let layout = Layout::new(view.cluster, &view.down);
+    let layout = present_layout(view);
     let mut verdicts = judge_for_clients(view, &layout, &view.down);
     verdicts.retain(|verdict| verdict.required || view.cluster.nodes.len() > 1);
     for verdict in &mut verdicts {
@@ -67,7 +67,7 @@ pub(crate) fn warnings(view: &View<'_>) -> Vec<Warning> {
     if !requirements::exist(view.cluster) {
         return vec![];
     }
-    let layout = Layout::new(view.cluster, &view.down);
+    let layout = present_layout(view);
     let mut losses = requirements::unmet(&layout, &view.voters);
     losses.retain(|loss| {
         loss.node.is_some() && !may_end_with_deploy(view.cluster, &loss.workload, &loss.obstacle)
@@ -82,6 +82,11 @@ pub(crate) fn warnings(view: &View<'_>) -> Vec<Warning> {
         losses.iter().all(|it| it.workload.project != *project)
     }));
     warnings
+}
+
+fn present_layout<'a>(view: &'a View<'_>) -> Layout<'a> {
+    let silent = view.cluster.nodes.values().filter(|node| view.silent_runtimes.contains(&node.facts.name));
+    Layout::new(view.cluster, &view.down).without_runtime(silent.map(|node| node.facts.id).collect())
 }
 
 /// A deploy passes through states with too few replicas or too little room. Its end brings no mirror or quorum back.

@@ -20,7 +20,7 @@ use mill_model::{
     ImageRef, NodeId, Phase, ProjectName, ProjectSpec, Resources, ServiceSpec, TaskSpec, VolumeId, Workload,
     WorkloadName,
 };
-use mill_scheduler::{CandidateNodes, NodeView, Presence, Request, Unplaceable};
+use mill_scheduler::{CandidateNodes, NodeUnavailable, NodeView, Presence, Request, Unplaceable};
 
 pub use self::zones::ZoneLoss;
 use super::forecast::forecast;
@@ -97,6 +97,8 @@ impl Obstacle {
 pub struct Layout<'a> {
     cluster: &'a Cluster,
     down: &'a DownNodes,
+    /// Nodes that are up, but can't start a container.
+    without_runtime: DownNodes,
     nodes: Vec<NodeView<'a>>,
     projects: BTreeMap<&'a ProjectName, Vec<Placed<'a>>>,
     /// The project that a deploy changes. Its copies of images and volumes are still to be made.
@@ -148,6 +150,7 @@ impl<'a> Layout<'a> {
         Self {
             cluster,
             down,
+            without_runtime: DownNodes::new(),
             nodes,
             projects,
             planned: None,
@@ -156,6 +159,15 @@ impl<'a> Layout<'a> {
             room,
             planned_users: BTreeMap::new(),
         }
+    }
+
+    /// Returns the layout in which these nodes take over nothing. They still vote.
+    #[must_use]
+    pub fn without_runtime(mut self, nodes: DownNodes) -> Self {
+        for view in self.nodes.iter_mut().filter(|view| nodes.contains(&view.id)) {
+            view.unready = Some(NodeUnavailable::Down);
+        }
+        Self { without_runtime: nodes, ..self }
     }
 
     /// Returns the layout after these steps, as [`Cluster::preview`] makes them. `away` get no new replicas.

@@ -132,7 +132,10 @@ impl<'a> Layout<'a> {
             mirror.has(&id)
                 && mirror.is_in_sync()
                 && !cluster.mirror_needs_change(mirror)
-                && mirror.pair.secondary.is_some_and(|secondary| !self.down.contains(&secondary))
+                && mirror
+                    .pair
+                    .secondary
+                    .is_some_and(|it| !self.down.contains(&it) && !self.without_runtime.contains(&it))
                 && cluster.unmirrored_neighbour(mirror).is_none()
         });
         (!is_protected).then_some(Obstacle::Mirror(id.name))

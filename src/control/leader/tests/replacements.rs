@@ -167,6 +167,18 @@ fn disposable_volume_that_a_task_fills_does_not_survive() {
     }
 }
 
+#[test]
+fn verdict_does_not_count_on_nodes_without_a_runtime() {
+    let world = deployed(vec![service("job", "job", 1, &[])]);
+    let all: DownNodes = world.cluster.nodes.keys().copied().collect();
+    let others = &all - &[replica(&world, "job").node].into();
+
+    let layout = Layout::new(&world.cluster, &world.down);
+    assert_eq!(layout.losses(&all), []);
+    let losses = layout.without_runtime(others).losses(&all);
+    assert!(matches!(&losses[..], [loss] if matches!(loss.obstacle, Obstacle::NoNode(_))), "{losses:?}");
+}
+
 /// Deploys services on the first node, and lets that fail. `db` then starts, and stays unhealthy.
 fn failed_together(services: Vec<ServiceSpec>, tasks: Vec<TaskSpec>) -> World {
     let mut world = World::new();
