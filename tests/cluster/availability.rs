@@ -88,6 +88,38 @@ fn requirement_refuses_each_cause_and_is_only_dropped_by_name() {
 }
 
 #[test]
+fn rollback_keeps_the_lease_and_each_command_announces_a_loss_of_availability() {
+    run_test(async || {
+        let nodes = compose_nodes(3).await;
+        let root = Client::on_node(&nodes[0]);
+        let write = |setting: &str, web: &str| {
+            let order = "deploy: {update_config: {order: stop-first}}";
+            root.write(
+                "compose.yaml",
+                &format!("{setting}services: {{web: {{image: registry.test/web:v1, {order}, {web}}}}}"),
+            );
+        };
+        for (setting, web) in
+            [("", "x-mill: {node: node-1}"), ("", "environment: [A=1]"), (HIGH, "environment: [A=2]")]
+        {
+            write(setting, web);
+            root.expect("up --yes", Exit::Ok).await;
+        }
+
+        assert!(!root.expect("rollback", Exit::Ok).await.contains("high availability"));
+        shows(&root, "notes survives").await;
+        assert!(!root.expect("drain node-3", Exit::Ok).await.contains("warning"));
+        let drained = root.expect("drain node-2", Exit::Ok).await;
+        assert!(drained.contains("warning: notes stops if node-1 fails"), "{drained}");
+        root.expect("resume node-2 node-3", Exit::Ok).await;
+
+        shows(&root, "notes survives").await;
+        let pinned = root.expect("rollback --to 1", Exit::Ok).await;
+        assert!(pinned.contains("notes loses its high availability: if node-1 fails"), "{pinned}");
+    });
+}
+
+#[test]
 fn disposable_service_starts_elsewhere_without_its_registry() {
     run_test(async || {
         let mut nodes = compose_nodes(3).await;

@@ -11,6 +11,7 @@ use mill_model::{LabelName, LabelValue, Labels, NodeName};
 
 use crate::connection::ConnectionArgs;
 use crate::error::CliError;
+use crate::machines::protection::Protection;
 use crate::ui::Ui;
 use crate::ui::render::nodes::labels;
 
@@ -68,7 +69,10 @@ fn request(said: &[LabelChange]) -> Result<LabelRequest, CliError> {
 }
 
 pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &LabelArgs) -> Result<(), CliError> {
-    let node = api.label_node(&args.node, &request(&args.labels)?).await?;
+    let request = request(&args.labels)?;
+    let protection = Protection::before_change(api).await;
+    let node = api.label_node(&args.node, &request).await?;
+    protection.warn_of_losses(ui, api).await?;
     if node.labels.get(PUBLIC_ADDRESS).is_some_and(|value| value.as_str().parse::<Ipv4Addr>().is_err()) {
         ui.say(&format!(
             "warning: `{PUBLIC_ADDRESS}` isn't an IPv4 address, so URLs show {}",

@@ -16,6 +16,7 @@ pub(crate) mod install;
 pub(crate) mod login;
 pub(crate) mod machine;
 pub(crate) mod membership;
+pub(crate) mod protection;
 pub(crate) mod public_address;
 mod remote_mill;
 pub(crate) mod selection;

@@ -209,6 +209,7 @@ pub(crate) async fn begin(server: &Server, caller: Caller, wanted: DeployIntent)
         return Ok(views::unchanged(views::deploy(&before, current), &wanted.kind, &wanted.target));
     }
 
+    let warnings = super::availability::warnings(server, &caller, &before, &change);
     let (cluster, id) = if before.level >= PROJECT_CHANGES {
         server.begin(&wanted.secrets.named_in(&caller), || wanted.command(server, &change)).await?
     } else {
@@ -219,7 +220,7 @@ pub(crate) async fn begin(server: &Server, caller: Caller, wanted: DeployIntent)
         origin::record(server, &caller, project, change.origin).await;
         begun
     };
-    Ok(views::deploy(&cluster, lookup::deploy(&cluster, id)?))
+    Ok(Deploy { warnings, ..views::deploy(&cluster, lookup::deploy(&cluster, id)?) })
 }
 
 /// Puts the name of its service or task into each warning.

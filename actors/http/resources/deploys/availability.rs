@@ -6,8 +6,9 @@ use std::sync::Arc;
 
 use mill_api::plan::{Warning, WarningCode};
 use mill_api::{ApiError, Code};
+use mill_fsm::level::LEASES;
 use mill_fsm::mirror::mirrored_by;
-use mill_fsm::{Cluster, DeployKind};
+use mill_fsm::{Cluster, DeployKind, NewDeploy, ProjectChange};
 use mill_model::availability::{Availability, FailureCause, ZoneCause};
 use mill_model::spec::is_disposable;
 use mill_model::{ProjectName, ProjectSpec, ServiceSpec, VolumeId};
@@ -48,6 +49,47 @@ pub(super) fn check(
     });
     refuse_broken(caller, target, "multi-zone", of_zones)?;
     Ok(Arc::clone(target))
+}
+
+/// Warns of each requirement that a rollback or a start breaks. Those are never refused, because they may end an outage.
+pub(super) fn warnings(
+    server: &Server,
+    caller: &Caller,
+    cluster: &Cluster,
+    change: &ProjectChange,
+) -> Vec<Warning> {
+    let NewDeploy { target, kind, .. } = &change.deploy;
+    if !matches!(kind, DeployKind::Rollback { .. } | DeployKind::RunState { .. } | DeployKind::Restart { .. })
+    {
+        return vec![];
+    }
+
+    let steps = cluster.preview(target, kind.clone(), &change.kept);
+    let view = server.view(cluster);
+    let mut breaches: Vec<(ProjectName, Breach)> = broken_by(&view, target, &steps)
+        .into_iter()
+        .map(|(project, cause)| (project, describe(cause)))
+        .collect();
+    for (project, verdict) in broken_in_zones(&view, target, &steps) {
+        breaches.extend(verdict.causes.into_iter().map(|cause| (project.clone(), describe_zone(cause))));
+    }
+
+    let warning = |(project, Breach { cause, remedy }): (ProjectName, Breach)| {
+        if caller.role.sees(&project) {
+            Warning::new(
+                WarningCode::Other,
+                format!("{project} loses its high availability: {cause}"),
+                remedy,
+            )
+        } else {
+            Warning::new(
+                WarningCode::Other,
+                "another project loses its high availability",
+                "add a node, or reserve less",
+            )
+        }
+    };
+    breaches.into_iter().map(warning).collect()
 }
 
 struct Breach {
@@ -188,6 +230,9 @@ fn with_present_requirements(cluster: &Cluster, target: &Arc<ProjectSpec>) -> Ar
         {
             service.availability = present.availability;
         }
+    }
+    if cluster.level >= LEASES && target.services.iter().any(ServiceSpec::requires_high_availability) {
+        mill_control::leases::assign(Arc::make_mut(&mut target));
     }
     target
 }

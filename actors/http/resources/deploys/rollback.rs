@@ -61,7 +61,9 @@ pub(super) async fn begin(
         moved_data,
         ..DeployIntent::new(DeployKind::Rollback { to: past.deploy }, Arc::new(target))
     };
-    Ok(Deploy { warnings, ..apply::begin(&server, caller, wanted).await? })
+    let mut deploy = apply::begin(&server, caller, wanted).await?;
+    warnings.append(&mut deploy.warnings);
+    Ok(Deploy { warnings, ..deploy })
 }
 
 /// Returns the project's present config with the earlier version of some services.

@@ -28,6 +28,7 @@ use crate::connection::ConnectionArgs;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::machines::membership::unanswered;
+use crate::machines::protection::Protection;
 use crate::ui::Ui;
 use crate::ui::signals::interrupted;
 
@@ -102,11 +103,13 @@ pub(crate) async fn drain(ui: &mut Ui<'_>, api: &Api, args: &DrainArgs) -> Resul
     let time_left = || args.deadline.map(|deadline| deadline.saturating_sub(begun.elapsed()));
     let services = replacements::healthy_on(api, &args.nodes).await?;
     let mirrored = mirrors::primaries_on(api, &args.nodes).await;
+    let protection = Protection::before_change(api).await;
     let nodes = match args.nodes.as_slice() {
         [only] => vec![api.drain_node(only).await?],
         all => api.call(DRAIN_SEVERAL, &(), &DrainRequest { nodes: all.to_vec() }).await?,
     };
     if args.detach {
+        protection.warn_of_losses(ui, api).await?;
         return tell(ui, &args.nodes, nodes.into_iter().map(|node| (node, "is draining".to_owned())));
     }
 
@@ -137,6 +140,7 @@ pub(crate) async fn drain(ui: &mut Ui<'_>, api: &Api, args: &DrainArgs) -> Resul
     }
     replacements::wait(ui, api, services, time_left()).await?;
     mirrors::wait_for_moved(ui, api, &mirrored, args.deadline.is_none()).await?;
+    protection.warn_of_losses(ui, api).await?;
     tell(ui, &args.nodes, drained)
 }
 
@@ -171,6 +175,8 @@ pub(crate) async fn leave(ui: &mut Ui<'_>, api: &Api, args: &LeaveArgs) -> Resul
             .hint("use `mill clean` to remove Mill's resources from this machine"));
     }
     let begun = Instant::now();
+    let protection = Protection::before_change(api).await;
+    protection.warn_of_removal(ui, std::slice::from_ref(&name))?;
     api.drain_node(&name).await?;
     match empty(ui, api, &name, args.deadline).await? {
         DrainOutcome::Nothing { .. } | DrainOutcome::Some => {}
@@ -180,6 +186,7 @@ pub(crate) async fn leave(ui: &mut Ui<'_>, api: &Api, args: &LeaveArgs) -> Resul
             );
         }
     }
+    protection.warn_of_losses(ui, api).await?;
     let losses = Losses::find(api, std::slice::from_ref(&name)).await?;
     // A volume is found again if the machine returns, so a script may continue. The server refuses the loss of an image only without `force`.
     let yes = args.yes || ui.asks.is_none() && losses.reachable_image().is_none();

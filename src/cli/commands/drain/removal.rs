@@ -17,6 +17,7 @@ use crate::connection::ConnectionArgs;
 use crate::connection::invocation::Invocation;
 use crate::error::CliError;
 use crate::exit::Exit;
+use crate::machines::protection::Protection;
 use crate::ui::Ui;
 use crate::ui::signals::interrupted;
 
@@ -73,6 +74,7 @@ pub(crate) async fn remove(
     if !args.force && (names.len() > 1 || losses.reachable_image().is_some()) {
         check_empty(&all, &args.nodes, &losses)?;
     }
+    Protection::before_change(api).await.warn_of_removal(ui, &names)?;
     // Without a terminal, only a single node is removed unasked, as it always was.
     let is_unattended = ui.asks.is_none() && args.nodes.len() == 1;
     losses.confirm(ui, args.yes || is_unattended)?;
