@@ -172,7 +172,10 @@ impl fmt::Display for NodeMismatch {
                 write!(f, "can't run {name}, which uses its network: {mismatch}")
             }
             Self::Cpu { free, wanted } => write!(f, "{free} cpu free, {wanted} wanted"),
-            Self::Memory { free, wanted } => write!(f, "{free} memory free, {wanted} wanted"),
+            Self::Memory { free, wanted } => {
+                // A machine's memory is no round number, and would be printed in bytes.
+                write!(f, "{} memory free, {wanted} wanted", Bytes(free.0 >> 20 << 20))
+            }
             Self::TooSmall { capacity } => {
                 write!(f, "has only {} cpu and {} memory", capacity.cpu, capacity.memory)
             }

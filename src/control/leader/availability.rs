@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mill_fsm::mirror::mirrored_by;
 use mill_fsm::volume_kind::Backing;
-use mill_fsm::{Cluster, Step};
+use mill_fsm::{Alloc, Cluster, Step};
 use mill_model::names::VolumeName;
 use mill_model::spec::companions;
 use mill_model::{
@@ -205,6 +205,26 @@ impl<'a> Layout<'a> {
         self.mirrored.extend(mirrored_by(target));
         self.plan_secondaries(target);
         Self { planned: Some(&target.name), planned_tasks: &target.tasks, ..self }
+    }
+
+    /// Moves a replica without sidecars to another node.
+    pub(super) fn move_replica(&mut self, alloc: &Alloc, to: NodeId) {
+        let Workload { project, name } = &alloc.workload;
+        let mut services = self.projects.get_mut(project).into_iter().flatten();
+        let Some(placed) = services.find(|placed| placed.spec.name == *name) else { return };
+        placed
+            .nodes
+            .iter_mut()
+            .flatten()
+            .filter(|node| **node == alloc.node)
+            .take(1)
+            .for_each(|node| *node = to);
+
+        give_back(&mut self.nodes, alloc);
+        affinity::add(&mut self.nodes, to, (project, placed.spec), Presence::Replica);
+        if let Some(view) = self.nodes.iter_mut().find(|view| view.id == to) {
+            view.free = view.free.minus(alloc.resources);
+        }
     }
 
     /// Lists the services that are meant to run, by project.

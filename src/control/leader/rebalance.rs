@@ -7,8 +7,9 @@ use std::sync::Arc;
 
 use mill_fsm::{Alloc, Cluster, Command, MovingReplica, RebalanceEnd, Target};
 use mill_model::{AllocId, NodeId, Phase, Workload};
-use mill_scheduler::{Balancer, MovableService, NodeView};
+use mill_scheduler::{Balancer, MovableService, NodeView, ReplicaMove};
 
+use super::availability::requirements::{self, MoveCheck};
 use super::node_views::views;
 use super::placement::{DownNodes, PlacementRequest, keeps_failing, leaves_node};
 use super::sidecars::Sidecars;
@@ -74,7 +75,18 @@ fn status(facts: &LeaderInput<'_>, moving: &MovingReplica, decision: &mut Decisi
 }
 
 /// Returns the moves that would balance the nodes as they are, in their order. Nodes that are `down` get none.
-pub fn moves<'a>(cluster: &'a Cluster, down: &DownNodes) -> Balancer<'a, 'a> {
+///
+/// They end before the first that would take the room of a required failover. Each later move assumes that one.
+pub fn moves<'a>(cluster: &'a Cluster, down: &'a DownNodes) -> impl Iterator<Item = ReplicaMove> {
+    let has_requirements = requirements::exist(cluster);
+    let mut check = None;
+    balancer(cluster, down).take_while(move |next| {
+        let Some(alloc) = cluster.allocs.get(&next.alloc).filter(|_| has_requirements) else { return true };
+        check.get_or_insert_with(|| MoveCheck::new(cluster, down)).allows(alloc, next.to)
+    })
+}
+
+fn balancer<'a>(cluster: &'a Cluster, down: &DownNodes) -> Balancer<'a, 'a> {
     let nodes = views(cluster, down);
     let active = cluster.active_deploys();
     let movable = |workload: &'a Workload| {

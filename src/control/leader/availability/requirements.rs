@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use mill_fsm::{Cluster, Step};
+use mill_fsm::{Alloc, Cluster, Step};
 use mill_model::{NodeId, ProjectName, ProjectSpec, ServiceSpec, WorkloadName};
 
 use super::{Layout, Loss, Obstacle, ZoneLoss};
@@ -31,6 +31,37 @@ pub fn unmet_in_zones(layout: &Layout<'_>, voters: &BTreeSet<NodeId>) -> Vec<Zon
     let mut losses = layout.zone_losses(voters);
     losses.retain(|loss| required.contains(&(&loss.workload.project, &loss.workload.name)));
     losses
+}
+
+/// Follows a series of moves, to find the first one that takes the room which a failover needs.
+pub(in crate::leader) struct MoveCheck<'a> {
+    layout: Layout<'a>,
+    /// The moves don't change the quorum, so every node counts as a voter.
+    voters: BTreeSet<NodeId>,
+    unmet: Vec<Loss>,
+    unmet_in_zones: Vec<ZoneLoss>,
+}
+
+impl<'a> MoveCheck<'a> {
+    pub(in crate::leader) fn new(cluster: &'a Cluster, down: &'a DownNodes) -> Self {
+        let layout = Layout::new(cluster, down);
+        let voters = cluster.nodes.keys().copied().collect();
+        Self {
+            unmet: unmet(&layout, &voters),
+            unmet_in_zones: unmet_in_zones(&layout, &voters),
+            layout,
+            voters,
+        }
+    }
+
+    /// Makes a move, and returns true if each service that survived a failure still does.
+    pub(in crate::leader) fn allows(&mut self, alloc: &Alloc, to: NodeId) -> bool {
+        self.layout.move_replica(alloc, to);
+        let nodes = unmet(&self.layout, &self.voters);
+        let zones = unmet_in_zones(&self.layout, &self.voters);
+        nodes.iter().all(|new| self.unmet.iter().any(|old| old.workload == new.workload))
+            && zones.iter().all(|new| self.unmet_in_zones.iter().any(|old| old.workload == new.workload))
+    }
 }
 
 /// A sidecar's requirement is its owner's.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use mill_fsm::{DeployKind, RebalanceEnd};
+use mill_model::availability::Availability;
 use mill_model::spec::UpdateOrder;
 use mill_model::{Failure, SettingsChange};
 
@@ -115,4 +116,27 @@ fn node_that_was_down_gets_replicas_back() {
     world.pass(PAUSE);
     world.settle("shop/web");
     assert_eq!(world.spread("shop/web"), BTreeMap::from([(1, 1), (2, 1)]));
+}
+
+#[test]
+fn rebalance_leaves_the_room_that_a_required_failover_needs() {
+    for (availability, moved) in [(None, 1), (Some(Availability::High), 0)] {
+        let sized = |name, replicas, mib: u64| {
+            let mut spec = service(name, name, replicas, &[]);
+            spec.container.resources.memory = Bytes(mib << 20);
+            spec
+        };
+        let mut world = World::new();
+        let web = ServiceSpec { availability, ..sized("web", 1, 900) };
+        world.begin(&project("shop", vec![web], vec![]), DeployKind::Deploy);
+        world.settle("shop/web");
+        world.join(2, 1024, &[]);
+        world.begin(&project("blog", vec![sized("app", 2, 400)], vec![]), DeployKind::Deploy);
+        world.settle("blog/app");
+
+        world.join(3, 1024, &[]);
+        world.pass(PAUSE);
+        world.settle("blog/app");
+        assert_eq!(end(&world), (Some(RebalanceEnd::Balanced), moved), "{availability:?}");
+    }
 }
