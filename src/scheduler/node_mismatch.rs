@@ -50,6 +50,8 @@ pub enum NodeMismatch {
     Rival { name: WorkloadName, presence: Presence },
     /// It lacks a service that the replica must run beside.
     NoCompanion { name: WorkloadName },
+    /// A service that runs beside the replica may not run on it.
+    Follower { name: WorkloadName },
     /// Its settings don't allow this path to be mounted.
     Mount { source: String },
     /// It has no device of this kind.
@@ -153,6 +155,7 @@ impl fmt::Display for NodeMismatch {
                 write!(f, "{} {name}, which `apart-from` forbids", describe(*presence))
             }
             Self::NoCompanion { name } => write!(f, "doesn't run {name}, which `beside` requires"),
+            Self::Follower { name } => write!(f, "may not run {name}, which `beside` requires"),
             Self::Mount { source } => write!(f, "its `allow-mounts` doesn't have {source}"),
             Self::NoDevice { kind } => write!(f, "has no {kind}"),
             Self::Devices { wanted, free } => {
@@ -217,6 +220,7 @@ impl Unplaceable {
                 "add a node, or write `apart-from` on {name}, whose update then leaves one free; `mill volume move` parts two volumes"
             )),
             NodeMismatch::NoCompanion { name } => Some(format!("start {name}, make room on its node, or remove `beside`")),
+            NodeMismatch::Follower { name } => Some(format!("loosen the placement of {name}, or remove its `beside`")),
             NodeMismatch::Role { is_manager: true } => {
                 Some("remove the constraint, or add a node with `--role secondary`; by default every node is a primary".to_owned())
             }

@@ -7,10 +7,10 @@ use std::collections::BTreeSet;
 use mill_fsm::{Alloc, Cluster, Project, StepState};
 use mill_model::spec::{Place, apart_from, companions};
 use mill_model::{NodeId, Phase, ProjectName, ProjectSpec, ServiceSpec, VolumeId, Workload, WorkloadName};
-use mill_scheduler::{NodeView, Presence, Request, Rival, max_per_node};
+use mill_scheduler::{NodeMismatch, NodeView, Presence, Request, Rival, max_per_node};
 
-use super::DownNodes;
 use super::handover::own_slots;
+use super::{DownNodes, meets_constraints};
 
 pub(super) fn track_all(cluster: &Cluster, nodes: &mut [NodeView<'_>]) {
     let deploys = cluster.active_deploys();
@@ -189,6 +189,41 @@ pub(super) fn services_of<'a>(
 
 pub(super) fn followers_in<'a>(cluster: &'a Cluster, service: &Workload) -> Vec<Request<'a>> {
     followers(services_of(cluster, &service.project), &service.name)
+}
+
+/// Lists the followers that need the next replica of a service, because no node in `staying` may run them.
+///
+/// A planned move must not leave them behind. The list is empty in a failover, where the service has to start anywhere.
+pub(super) fn needy_followers<'a>(
+    cluster: &'a Cluster,
+    service: &Workload,
+    staying: &[NodeId],
+) -> Vec<&'a ServiceSpec> {
+    let is_served = |follower: &ServiceSpec| {
+        let mut nodes = staying.iter().filter_map(|node| cluster.nodes.get(node));
+        nodes.any(|node| meets_constraints(node, &follower.place))
+    };
+    let is_together = |follower: &ServiceSpec| {
+        let follower = Workload { project: service.project.clone(), name: follower.name.clone() };
+        cluster
+            .allocs_of(&follower)
+            .filter(|it| is_staying(it))
+            .any(|theirs| cluster.allocs_of(service).any(|own| is_staying(own) && own.node == theirs.node))
+    };
+    let followers = services_of(cluster, &service.project)
+        .filter(|it| companions(&it.place).any(|name| *name == service.name));
+    followers.filter(|follower| !is_served(follower) && is_together(follower)).collect()
+}
+
+/// Returns a reason if one of these followers may not run on a node.
+pub(super) fn excluded_follower(
+    cluster: &Cluster,
+    node: NodeId,
+    followers: &[&ServiceSpec],
+) -> Option<NodeMismatch> {
+    let node = cluster.nodes.get(&node)?;
+    let follower = followers.iter().find(|follower| !meets_constraints(node, &follower.place))?;
+    Some(NodeMismatch::Follower { name: follower.name.clone() })
 }
 
 /// Lists the services that must stay apart from one. A stopped one counts, because it may be started again.

@@ -20,6 +20,7 @@ mod explain;
 mod fetches;
 mod forecast;
 mod handover;
+mod image_sites;
 mod losses;
 mod lost_replicas;
 mod mirror_room;

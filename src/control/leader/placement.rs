@@ -11,14 +11,13 @@ use std::sync::Arc;
 use mill_fsm::command::NewAlloc;
 use mill_fsm::{Alloc, Cluster, Node, Runnable, Version};
 use mill_model::ports::Port;
-use mill_model::{
-    AllocId, ContainerSpec, DeployId, ImageRef, NodeId, Phase, ProjectName, ProjectSpec, Workload,
-};
+use mill_model::{AllocId, ContainerSpec, DeployId, NodeId, Phase, ProjectName, ProjectSpec, Workload};
 use mill_scheduler::{
     CandidateNodes, NodeMismatch, NodeUnavailable, NodeView, Request, Unplaceable, VolumeSite,
 };
 
 use super::handover::{self, Handover};
+use super::image_sites::nodes_with_image;
 use super::node_views::{give_back, views};
 use super::sidecars::Sidecars;
 use super::volume_sites::{VolumeSites, exempt_node};
@@ -84,7 +83,11 @@ impl<'a> PlacementRequest<'a> {
         volume: Option<VolumeSite<'a>>,
     ) -> CandidateNodes<'a> {
         let (cluster, container) = (volumes.cluster(), self.runnable.container());
-        let known = replicas(cluster, self.workload, self.version).chain(placed.iter().copied());
+        let known: Vec<NodeId> =
+            replicas(cluster, self.workload, self.version).chain(placed.iter().copied()).collect();
+        // A volume has its own check before it moves, and a replica must start where its data is.
+        let followers =
+            if volume.is_some() { vec![] } else { affinity::needy_followers(cluster, self.workload, &known) };
         let mut avoided = failing_nodes(cluster, self.workload, self.version);
         avoided.extend(
             cluster.allocs_of(self.workload).filter(|alloc| moves(cluster, alloc)).map(|alloc| alloc.node),
@@ -123,6 +126,7 @@ impl<'a> PlacementRequest<'a> {
             .with_sidecars(nodes, &sidecars.needs(volumes))
             .with_followers(nodes, &affinity::followers_in(cluster, self.workload))
             .with_rivals(rivals)
+            .without(nodes, |node| affinity::excluded_follower(cluster, node, &followers))
             .without(nodes, |node| missing_owner(cluster, node, *self));
         let mut candidates = match volumes.missing_disks(project, container).count() {
             0 => candidates,
@@ -144,26 +148,6 @@ impl<'a> PlacementRequest<'a> {
             None => candidates,
         }
     }
-}
-
-/// Returns the nodes that have started an image for a task, or for a service of its project.
-fn nodes_with_image(cluster: &Cluster, task: &Workload, image: &ImageRef) -> BTreeSet<NodeId> {
-    let services =
-        cluster.projects.get(&task.project).into_iter().flat_map(|project| project.services.values());
-    let mut users: Vec<Workload> = services
-        .filter(|service| service.spec.container.image == *image)
-        .map(|service| Workload { project: task.project.clone(), name: service.spec.name.clone() })
-        .collect();
-    users.push(task.clone());
-
-    let has_image = |alloc: &&Arc<Alloc>| {
-        matches!(alloc.status.phase, Phase::Running | Phase::Healthy | Phase::Unhealthy | Phase::Completed)
-            && cluster
-                .runnables
-                .get(&alloc.version.hash)
-                .is_some_and(|runnable| runnable.container().image == *image)
-    };
-    users.iter().flat_map(|user| cluster.allocs_of(user)).filter(has_image).map(|alloc| alloc.node).collect()
 }
 
 /// Returns a reason if a sidecar's owner doesn't run on a node.

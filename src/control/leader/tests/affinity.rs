@@ -94,6 +94,24 @@ fn follower_moves_with_its_companion_and_keeps_serving() {
 }
 
 #[test]
+fn drain_and_deploy_do_not_part_a_follower_that_cannot_move() {
+    let pin = |node: u64| Place::Node { name: format!("node-{node}").parse().unwrap() };
+    let web = ServiceSpec { place: vec![beside("z"), pin(1)], ..service("web", "web", 1, &[]) };
+    let mut world = three_nodes();
+    deploy(&mut world, vec![web.clone(), service("z", "z1", 1, &[])]);
+
+    for drains in [true, false] {
+        world.apply(Command::DrainNode { node: NodeId(1), drains }).unwrap();
+        world.settle("shop/web");
+        assert_eq!(nodes(&world, "z"), [1].into());
+    }
+
+    deploy(&mut world, vec![web, with(pin(2), "z", 1)]);
+    assert_eq!(nodes(&world, "z"), [1].into());
+    assert!(why(&world, "z").contains("may not run web"), "{}", why(&world, "z"));
+}
+
+#[test]
 fn service_with_one_replica_per_node_takes_a_fix_while_a_node_is_down() {
     let limited = |image| ServiceSpec {
         place: vec![Place::MaxPerNode { replicas: 1 }],
