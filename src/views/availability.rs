@@ -206,6 +206,10 @@ fn explain(cluster: &Cluster, workload: &Workload, obstacle: &Obstacle, there: &
             format!("the volume {volume} would start empty, and {task} writes to it only in a deploy"),
             format!("remove `disposable`, so that `availability: high` mirrors it, or don't let {task} write to it"),
         ),
+        Obstacle::KeptNeighbour(name) => (
+            format!("the disposable volume of {service} is used together with {name}, which is only {there}"),
+            "remove `disposable`, so that `availability: high` mirrors both".to_owned(),
+        ),
         Obstacle::RunsOnce => (
             format!(
                 "{service} is stop-first, so it isn't replaced until `mill remove` confirms that the node is off"

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use mill_model::names::VolumeName;
 use mill_model::spec::{UpdateOrder, is_disposable, pinned_node};
-use mill_model::{NodeId, ProjectName, ServiceSpec, TaskSpec, VolumeId};
+use mill_model::{ContainerSpec, NodeId, ProjectName, ServiceSpec, TaskSpec, VolumeId};
 
 use super::{Layout, Obstacle};
 use crate::leader::affinity;
@@ -52,7 +52,9 @@ impl<'a> Layout<'a> {
             }
         }
         if disposable && ties.is_empty() {
-            ties.extend(self.kept_neighbour(project, owner));
+            ties.extend(
+                self.with_sidecars(project, owner).find_map(|spec| self.kept_neighbour(project, spec)),
+            );
         }
 
         // Taking a volume from a node also ends the replicas that use it there.
@@ -81,26 +83,30 @@ impl<'a> Layout<'a> {
                 && task.on_deploy != Some(false)
                 && task.container.persistent_volumes().any(|it| it.name == *volume && !it.read_only)
         };
-        let task = if self.planned == Some(project) {
-            self.planned_tasks.iter().find(writes)
-        } else {
-            self.cluster.projects.get(project)?.tasks.values().map(|task| &*task.spec).find(writes)
-        };
-        Some(Obstacle::SetUp { task: task?.name.clone(), volume: volume.clone() })
+        let task = self.tasks(project).into_iter().find(writes)?;
+        Some(Obstacle::SetUp { task: task.name.clone(), volume: volume.clone() })
     }
 
-    /// Finds a volume that isn't disposable, and that another service needs on the same node as this one's.
-    fn kept_neighbour(&self, project: &ProjectName, spec: &ServiceSpec) -> Option<Obstacle> {
-        let services = || self.specs(project);
-        let shares = |other: &&ServiceSpec| {
-            other
-                .container
-                .persistent_volumes()
-                .any(|it| spec.container.persistent_volumes().any(|own| own.name == it.name))
-        };
-        let mut mounts = services().filter(shares).flat_map(|other| other.container.persistent_volumes());
-        let kept = mounts.find(|mount| !is_disposable(services(), &mount.name))?;
-        Some(Obstacle::Volume { name: kept.name.clone(), path: kept.path.clone() })
+    fn tasks(&self, project: &ProjectName) -> Vec<&'a TaskSpec> {
+        if self.planned == Some(project) {
+            return self.planned_tasks.iter().collect();
+        }
+        let tasks = self.cluster.projects.get(project).into_iter().flat_map(|it| it.tasks.values());
+        tasks.map(|task| &*task.spec).collect()
+    }
+
+    /// Finds a volume that isn't disposable, and that a chain of services and tasks ties to this one's volumes.
+    fn kept_neighbour(&self, project: &ProjectName, spec: &'a ServiceSpec) -> Option<Obstacle> {
+        let names = |container: &'a ContainerSpec| container.persistent_volumes().map(|mount| &mount.name);
+        let mut others: Vec<&ContainerSpec> = self.specs(project).map(|it| &it.container).collect();
+        others.extend(self.tasks(project).into_iter().map(|task| &task.container));
+
+        let mut tied: Vec<&VolumeName> = names(&spec.container).collect();
+        while let Some(at) = others.iter().position(|other| names(other).any(|name| tied.contains(&name))) {
+            tied.extend(names(others.swap_remove(at)));
+        }
+        let kept = tied.into_iter().find(|name| !is_disposable(self.specs(project), name))?;
+        Some(Obstacle::KeptNeighbour(kept.clone()))
     }
 
     fn has_standby(

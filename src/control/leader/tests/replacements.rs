@@ -3,7 +3,7 @@
 use mill_fsm::Alloc;
 use mill_model::availability::Availability;
 use mill_model::spec::UpdateOrder;
-use mill_model::{Ended, Incarnation, TaskSpec, Term};
+use mill_model::{Ended, Incarnation, ProjectSpec, TaskSpec, Term};
 
 use super::volumes::{mounting, three_nodes};
 use super::*;
@@ -165,6 +165,22 @@ fn disposable_volume_that_a_task_fills_does_not_survive() {
             losses.iter().map(|it| matches!(it.obstacle, Obstacle::SetUp { .. })).collect();
         assert_eq!(is_set_up, if read_only { vec![] } else { vec![true] }, "{losses:?}");
     }
+}
+
+#[test]
+fn disposable_volume_that_a_task_mounts_beside_another_does_not_survive() {
+    let web = ServiceSpec { disposable: vec!["/files".to_owned()], ..mounting("web", &["files"], true) };
+    let mut dump = task("dump", "d");
+    dump.container.volumes = mounting("dump", &["files", "dumps"], true).container.volumes;
+    dump.container.volumes[0].read_only = true;
+    let mut world = three_nodes();
+    world.begin(&project("shop", vec![web], vec![dump]), DeployKind::Deploy);
+    world.settle("shop/web");
+
+    let voters = world.cluster.nodes.keys().copied().collect();
+    let losses = Layout::new(&world.cluster, &world.down).losses(&voters);
+    let obstacles: Vec<Obstacle> = losses.into_iter().map(|loss| loss.obstacle).collect();
+    assert_eq!(obstacles, [Obstacle::KeptNeighbour("dumps".parse().unwrap())]);
 }
 
 #[test]
