@@ -178,7 +178,8 @@ fn as_secondary(facts: &Facts<'_>) -> Action {
         _ => {}
     }
 
-    let is_open = facts.all_devices(|device| device.link != Link::Closed && device.disk != DiskState::Failed);
+    let is_intact = !facts.copies.iter().any(is_broken);
+    let is_open = is_intact && facts.all_devices(|device| device.link != Link::Closed);
     if has_connected
         && is_open
         && let Some(action) = while_open(facts)
@@ -189,7 +190,8 @@ fn as_secondary(facts: &Facts<'_>) -> Action {
         return Action::Close;
     }
 
-    let is_whole = has_connected && facts.all_devices(|device| device.disk == DiskState::Complete);
+    let is_whole =
+        has_connected && is_intact && facts.all_devices(|device| device.disk == DiskState::Complete);
     let is_ahead = facts.any_files(|files| files.epoch == pair.epoch && files.is_ahead);
     Action::Ask(match pair.phase {
         MirrorPhase::InSync if is_whole && facts.may_take_over => MirrorStep::Promote,
@@ -251,5 +253,55 @@ impl Facts<'_> {
 
     fn any_files(&self, test: impl Fn(CopyFiles) -> bool) -> bool {
         self.copies.iter().any(|copy| copy.files.is_some_and(&test))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mill_model::Bytes;
+
+    use super::*;
+
+    #[test]
+    fn secondary_whose_image_was_deleted_leaves_instead_of_taking_over() {
+        let epoch = MirrorEpoch::default();
+        let action = |size, link, memory| {
+            let files =
+                CopyFiles { size, epoch, is_ahead: false, is_clean: false, has_too_small_blocks: false };
+            let device = DeviceState { is_primary: false, is_frozen: false, disk: DiskState::Complete, link };
+            let copy = CopyState {
+                files: Some(files),
+                device: Some(device),
+                remaining: Bytes(0),
+                waiting_io: None,
+                received: Bytes(0),
+            };
+            let phase = MirrorPhase::InSync;
+            decide(&Facts {
+                pair: Pair {
+                    epoch,
+                    primary: NodeId(1),
+                    secondary: Some(NodeId(2)),
+                    phase,
+                    primary_epoch: epoch,
+                },
+                node: NodeId(2),
+                copies: &[copy],
+                memory,
+                needs_change: false,
+                is_handing_over: false,
+                may_take_over: true,
+                is_overdue: false,
+            })
+        };
+
+        let connected = Link::Connected { peer_disk: DiskState::Complete, peer_is_primary: true };
+        for (size, first, then) in [
+            (Some(Bytes(1 << 30)), Action::Wait, MirrorStep::Promote),
+            (None, Action::Close, MirrorStep::Leave),
+        ] {
+            assert_eq!(action(size, connected, Memory::Nothing), first);
+            assert_eq!(action(size, Link::Closed, Memory::Closed(epoch)), Action::Ask(then));
+        }
     }
 }
