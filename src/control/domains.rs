@@ -3,6 +3,7 @@
 //! # Why
 //! - **A drained node is left out,** so that it can be rebooted once resolvers have dropped its address.
 //! - **The set is never empty.** Resolvers keep a negative answer for much longer than the TTL.
+//! - **Nor is its IPv4 part,** if a node has such an address. Many clients have no IPv6.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -43,14 +44,31 @@ pub fn wanted(
     unreachable: &BTreeSet<NodeId>,
     settling: &BTreeSet<NodeId>,
 ) -> BTreeSet<IpAddr> {
-    let mut up = candidates(cluster, &domain.settings);
+    let all = candidates(cluster, &domain.settings);
+    let mut up = all.clone();
     up.retain(|(node, _)| !unreachable.contains(&node.facts.id));
     let is_ready = |(node, address): &&(&Node, IpAddr)| {
         !node.drains && (!settling.contains(&node.facts.id) || domain.published.contains(address))
     };
     let ready: BTreeSet<IpAddr> = up.iter().filter(is_ready).map(|(_, address)| *address).collect();
-    let all_up = up.iter().map(|(_, address)| *address).collect();
-    [ready, all_up, domain.published.clone()].into_iter().find(|set| !set.is_empty()).unwrap_or_default()
+    let all_up: BTreeSet<IpAddr> = up.iter().map(|(_, address)| *address).collect();
+    let choices = [ready, all_up, domain.published.clone()];
+
+    let mut wanted = choices.iter().find(|set| !set.is_empty()).cloned().unwrap_or_default();
+    let is_ipv4 = |address: &&IpAddr| address.is_ipv4() && all.iter().any(|(_, own)| own == *address);
+    if let Some(set) = choices.iter().find(|set| set.iter().any(|address| is_ipv4(&address))) {
+        wanted.extend(set.iter().filter(is_ipv4));
+    }
+    wanted
+}
+
+/// Returns the candidates on which all clients can rely: those for IPv4, if there are any.
+pub fn candidates_for_all<'a>(cluster: &'a Cluster, settings: &DomainSettings) -> Vec<(&'a Node, IpAddr)> {
+    let mut all = candidates(cluster, settings);
+    if all.iter().any(|(_, address)| address.is_ipv4()) {
+        all.retain(|(_, address)| address.is_ipv4());
+    }
+    all
 }
 
 /// Returns the TTL that a domain's records get. Cloudflare refuses a shorter one, or reads 1 as 300 s.
@@ -79,11 +97,7 @@ pub fn only_node<'a>(
     settings: &DomainSettings,
     down: &BTreeSet<NodeId>,
 ) -> Option<&'a Node> {
-    let mut all = candidates(cluster, settings);
-    // Many clients have no IPv6.
-    if all.iter().any(|(_, address)| address.is_ipv4()) {
-        all.retain(|(_, address)| address.is_ipv4());
-    }
+    let mut all = candidates_for_all(cluster, settings);
     all.retain(|(node, _)| !down.contains(&node.facts.id));
     let (first, _) = all.first()?;
     all.iter().all(|(node, _)| node.facts.id == first.facts.id).then_some(first)
@@ -99,8 +113,9 @@ pub fn leading_to<'a>(
     let leads_there = |domain: &Domain| {
         let all = candidates(cluster, &domain.settings);
         let mut own = all.iter().filter(|(it, _)| it.facts.id == node).peekable();
-        let has_other =
-            all.iter().any(|(it, _)| it.facts.id != node && !it.drains && !down.contains(&it.facts.id));
+        let has_other = candidates_for_all(cluster, &domain.settings)
+            .iter()
+            .any(|(it, _)| it.facts.id != node && !it.drains && !down.contains(&it.facts.id));
         let expires_at =
             domain.withdrawn_at.after(Duration::from_secs(ttl_seconds(cluster, &domain.settings).into()));
         has_other
@@ -170,6 +185,9 @@ mod tests {
         domain.settings.node_addresses =
             [NodeAddress { node, address: "2001:db8::3".parse().unwrap() }].into();
         assert_eq!(addresses(&cluster, &domain, &[], &[]), "192.0.2.2 2001:db8::3");
+        assert_eq!(addresses(&cluster, &domain, &[2], &[]), "192.0.2.1 2001:db8::3");
+        assert_eq!(addresses(&cluster, &domain, &[1, 2], &[]), "192.0.2.2 2001:db8::3");
+        assert_eq!(addresses(&cluster, &domain, &[3], &[]), "192.0.2.2");
     }
 
     #[test]

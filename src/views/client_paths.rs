@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use mill_control::domains::{candidates, only_node, unnamed_nodes};
+use mill_control::domains::{candidates, candidates_for_all, only_node, unnamed_nodes};
 use mill_control::leader::DownNodes;
 use mill_fsm::domain::Domain;
 use mill_fsm::{Cluster, Node};
@@ -42,7 +42,7 @@ pub(crate) fn zone_causes(cluster: &Cluster, down: &DownNodes, spec: &ServiceSpe
         };
 
         for (name, domain) in spec.routes.iter().filter_map(|route| domain_of(cluster, &route.host)) {
-            let mut all = candidates(cluster, &domain.settings);
+            let mut all = candidates_for_all(cluster, &domain.settings);
             all.retain(|(node, _)| !down.contains(&node.facts.id));
             let lost = || all.iter().filter(|(node, _)| inside.contains(&node.facts.id));
             if domain.failure.is_some() && lost().any(|(_, address)| domain.published.contains(address)) {
