@@ -87,6 +87,9 @@ pub(crate) fn unknowns(cluster: &Cluster, spec: &ServiceSpec) -> Vec<String> {
             Some((name, domain)) if published_nodes(cluster, domain).is_empty() => {
                 unknown.push(format!("the records of {name} may lead to no node; see `mill domain list`"));
             }
+            Some((name, _)) if name != host => unknown.push(format!(
+                "{name} doesn't cover {host} if that has a DNS record of its own; `mill domain add {host}` makes sure"
+            )),
             Some(_) => {}
         }
     }
