@@ -34,6 +34,10 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 /// Time that a returning node gets to load its routes. It also slows a node that keeps failing.
 const RETURN_DELAY: Duration = Duration::from_secs(10);
 
+/// Time after which a node without a daemon is withdrawn. Its ingress still answers, but doesn't learn of replaced replicas. A
+/// restart or an upgrade of the daemon takes a few seconds.
+const STALE_ROUTES_AFTER: Duration = Duration::from_secs(30);
+
 /// Interval at which records are compared with the provider's, which a person or another cluster may have changed.
 const CHECK_INTERVAL: Duration = Duration::from_secs(300);
 
@@ -141,12 +145,16 @@ impl DomainRecords {
     fn due(&self, cluster: &Cluster) -> Vec<(String, Addresses)> {
         let node = &self.context.node;
         let outages = node.published.outages.borrow().clone();
-        let unreachable: BTreeSet<NodeId> = outages
+        let mut unreachable: BTreeSet<NodeId> = outages
             .into_iter()
             .filter(|(_, it)| it.machine == Reachability::Unreachable)
             .map(|(id, _)| id)
             .collect();
         let seen = node.channels.seen.borrow().clone();
+        let stale = seen
+            .iter()
+            .filter(|(_, it)| it.standing == Liveness::Down && it.since.elapsed() >= STALE_ROUTES_AFTER);
+        unreachable.extend(stale.map(|(id, _)| *id));
         let settling =
             seen.iter().filter(|(_, it)| it.standing != Liveness::Alive || it.since.elapsed() < RETURN_DELAY);
         let settling: BTreeSet<NodeId> = settling.map(|(id, _)| *id).collect();
