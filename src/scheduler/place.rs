@@ -172,7 +172,8 @@ impl<'a> CandidateNodes<'a> {
         }
         let all = followers.iter().map(|it| it.resources).fold(self.request.resources, Resources::plus);
         let suits = |node: &NodeView<'_>| {
-            followers.iter().all(|it| never(node, it).is_none())
+            let has_rival = |it| matches!(affinity::conflict(node, it, 0), Some(NodeMismatch::Rival { .. }));
+            followers.iter().all(|it| never(node, it).is_none() && !has_rival(it))
                 && (node.free.holds(&all) || affinity::has_follower(node, &self.request))
         };
         self.distant.extend(self.open.iter().filter(|at| !suits(&nodes[**at])));

@@ -188,7 +188,8 @@ pub(super) fn services_of<'a>(
 }
 
 pub(super) fn followers_in<'a>(cluster: &'a Cluster, service: &Workload) -> Vec<Request<'a>> {
-    followers(services_of(cluster, &service.project), &service.name)
+    let Some((project, _)) = cluster.projects.get_key_value(&service.project) else { return vec![] };
+    followers(services_of(cluster, project), project, &service.name)
 }
 
 /// Lists the followers that need the next replica of a service, because no node in `staying` may run them.
@@ -292,6 +293,7 @@ pub fn left_behind<'a>(cluster: &'a Cluster, down: &DownNodes) -> Vec<&'a Alloc>
 /// Returns a request for each replica that a node gets together with one of a service.
 pub(super) fn followers<'a>(
     services: impl Iterator<Item = &'a ServiceSpec>,
+    project: &'a ProjectName,
     name: &WorkloadName,
 ) -> Vec<Request<'a>> {
     let services: Vec<&ServiceSpec> = services.collect();
@@ -299,7 +301,9 @@ pub(super) fn followers<'a>(
     for follower in services.iter().filter(|it| companions(&it.place).any(|other| other == name)) {
         let leading = services.iter().find(|it| it.name == *name).map_or(1, |it| it.replicas);
         let share = follower.replicas.div_ceil(leading.max(1));
-        requests.extend((0..share).map(|_| Request::new(&follower.container, &follower.place, None)));
+        let request =
+            Request::new(&follower.container, &follower.place, None).within(project, Some(&follower.name));
+        requests.extend((0..share).map(|_| request));
     }
     requests
 }

@@ -344,7 +344,7 @@ impl<'a> Layout<'a> {
             .with_policy(self.cluster.settings.placement)
             .with_room(views, site.map(|site| (site.node, self.room_on(site.node, project, spec))))
             .with_sidecars(views, &needs)
-            .with_followers(views, &affinity::followers(self.specs(project), &spec.name))
+            .with_followers(views, &affinity::followers(self.specs(project), project, &spec.name))
             .with_rivals(affinity::rivals(self.specs(project), project, spec))
             .without(views, |node| host_port_clash(self.cluster, node, &spec.container));
         // A mirror's node was chosen for all users.

@@ -59,7 +59,7 @@ pub fn forecast<'a>(
             target.service(&name).map(|it| affinity::rivals(target.services.iter(), &target.name, it));
         let sites = CandidateNodes::new(&nodes, asked.request, there)
             .with_policy(cluster.settings.placement)
-            .with_followers(&nodes, &affinity::followers(target.services.iter(), &name))
+            .with_followers(&nodes, &affinity::followers(target.services.iter(), &target.name, &name))
             .with_rivals(rivals.unwrap_or_default())
             .with_room(&nodes, volumes.mirror_room().on_primary(&workload));
         let mut sites = sites.with_sidecars(&nodes, &sidecar_requests(&volumes, target, &name));

@@ -161,7 +161,10 @@ pub fn follower_veto(
 
 fn has_room(node: &NodeView<'_>, requests: &[Request<'_>]) -> bool {
     let only = &mut [node.clone()];
-    requests.iter().all(|request| CandidateNodes::new(only, *request, []).place(only).is_ok())
+    // The service that they follow isn't there yet.
+    requests.iter().all(|request| {
+        CandidateNodes::new(only, Request { member: None, ..*request }, []).place(only).is_ok()
+    })
 }
 
 /// The veto against a node that isn't worth a word.

@@ -94,6 +94,19 @@ fn follower_moves_with_its_companion_and_keeps_serving() {
 }
 
 #[test]
+fn failover_prefers_a_node_without_a_rival_of_a_follower() {
+    for node in ["node-1", "node-2", "node-3"] {
+        let db = with(Place::Node { name: node.parse().unwrap() }, "db", 1);
+        let web = ServiceSpec { place: vec![beside("z"), apart("db")], ..service("web", "web", 1, &[]) };
+        let mut world = three_nodes();
+        deploy(&mut world, vec![db, web, service("z", "z", 1, &["db"])]);
+        world.down.insert(NodeId(*nodes(&world, "z").first().unwrap()));
+        world.settle("shop/web");
+        assert_eq!(world.healthy("shop/web").len(), 1, "{node}");
+    }
+}
+
+#[test]
 fn drain_and_deploy_do_not_part_a_follower_that_cannot_move() {
     let pin = |node: u64| Place::Node { name: format!("node-{node}").parse().unwrap() };
     let web = ServiceSpec { place: vec![beside("z"), pin(1)], ..service("web", "web", 1, &[]) };
