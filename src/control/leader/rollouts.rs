@@ -162,14 +162,22 @@ impl<'a> RolloutInput<'a> {
         self
     }
 
-    /// Lets a start-first deploy finish with as many replicas as `max-per-node` allows on the remaining nodes, if version `from`
-    /// can't have more either. The missing ones are placed after the deploy, when a node returns.
+    /// Lets a deploy finish with as many replicas as a limit per node allows on the remaining nodes, if version `from` can't have
+    /// more either. The missing ones are placed after the deploy, when a node returns.
     pub(super) fn within_limit_per_node(mut self, from: Option<Target>, down: &DownNodes) -> Self {
-        let Some((to, from)) = self.to.zip(from).filter(|_| self.order == UpdateOrder::StartFirst) else {
-            return self;
+        let Some((to, from)) = self.to.zip(from) else { return self };
+        let fewest = match self.order {
+            UpdateOrder::StartFirst => 1,
+            // See `passing_over_lost`.
+            UpdateOrder::StopFirst
+                if self.cluster.allocs_of(self.workload).any(|it| it.status.phase == Phase::Lost) =>
+            {
+                return self;
+            }
+            UpdateOrder::StopFirst => to.replicas - lost_replicas_max(to.replicas, self.update),
         };
         if let Some((new, old)) = self.replicas_max(to, down).zip(self.replicas_max(from, down))
-            && (old.max(1)..to.replicas).contains(&new)
+            && (old.max(fewest)..to.replicas).contains(&new)
             && to.replicas <= from.replicas
         {
             self.to = Some(Target { replicas: new, ..to });
@@ -178,10 +186,12 @@ impl<'a> RolloutInput<'a> {
         self
     }
 
-    /// Returns the number of replicas that a version's `max-per-node` allows now. `None` if it has no such rule.
+    /// Returns the number of replicas that a version's `max-per-node` or host ports allow now. `None` if it has neither.
     fn replicas_max(&self, target: Target, down: &DownNodes) -> Option<u32> {
-        let place = self.cluster.runnables.get(&target.version.hash)?.place();
-        let per_node = max_per_node(&self.workload.name, place)?;
+        let runnable = self.cluster.runnables.get(&target.version.hash)?;
+        let place = runnable.place();
+        let has_host_ports = !runnable.container().host_ports().is_empty();
+        let per_node = if has_host_ports { 1 } else { max_per_node(&self.workload.name, place)? };
         let has_replica = |node: NodeId| {
             let mut replicas = self.cluster.allocs_of(self.workload);
             replicas.any(|it| it.node == node && it.is_wanted() && it.status.phase != Phase::Lost)

@@ -125,26 +125,34 @@ fn drain_and_deploy_do_not_part_a_follower_that_cannot_move() {
 }
 
 #[test]
-fn service_with_one_replica_per_node_takes_a_fix_while_a_node_is_down() {
-    let limited = |image| ServiceSpec {
-        place: vec![Place::MaxPerNode { replicas: 1 }],
-        ..service("web", image, 3, &[])
-    };
-    let mut world = three_nodes();
-    world.fails.push(("broken", Failure::Exited { code: 1 }));
-    deploy(&mut world, vec![limited("v1")]);
-    world.down.insert(NodeId(3));
-    world.settle("shop/web");
+fn service_with_one_replica_per_node_takes_a_fix_while_a_node_is_away() {
+    for (order, fewest) in [(UpdateOrder::StartFirst, 2), (UpdateOrder::StopFirst, 1)] {
+        let limited = |image| {
+            let mut spec = ServiceSpec {
+                place: vec![Place::MaxPerNode { replicas: 1 }],
+                ..service("web", image, 3, &[])
+            };
+            spec.update.order = order;
+            spec
+        };
+        let mut world = three_nodes();
+        world.fails.push(("broken", Failure::Exited { code: 1 }));
+        deploy(&mut world, vec![limited("v1")]);
+        world.down.insert(NodeId(3));
+        world.settle("shop/web");
+        world.pass(Timings::default().lost_replica_grace);
+        world.settle("shop/web");
 
-    for (image, outcome) in [("v2", Outcome::Succeeded), ("broken", Outcome::Failed)] {
-        let id = world.begin(&project("shop", vec![limited(image)], vec![]), DeployKind::Deploy);
-        assert_eq!(world.settle("shop/web"), 2);
-        assert_eq!((world.outcome(id), world.images("shop/web")), (outcome, vec!["v2".to_owned(); 2]));
+        for (image, outcome) in [("v2", Outcome::Succeeded), ("broken", Outcome::Failed)] {
+            let id = world.begin(&project("shop", vec![limited(image)], vec![]), DeployKind::Deploy);
+            assert_eq!(world.settle("shop/web"), fewest);
+            assert_eq!((world.outcome(id), world.images("shop/web")), (outcome, vec!["v2".to_owned(); 2]));
+        }
+
+        world.join(4, 1024, &[]);
+        world.settle("shop/web");
+        assert_eq!(world.images("shop/web"), ["v2"; 3]);
     }
-
-    world.down.clear();
-    world.settle("shop/web");
-    assert_eq!(world.images("shop/web"), ["v2"; 3]);
 }
 
 #[test]
