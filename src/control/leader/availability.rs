@@ -23,9 +23,10 @@ use mill_model::{
 use mill_scheduler::{CandidateNodes, NodeUnavailable, NodeView, Presence, Request, Unplaceable};
 
 pub use self::zones::ZoneLoss;
+use super::departures::replicas;
 use super::forecast::forecast;
 use super::node_views::{give_back, views_without};
-use super::placement::{DownNodes, host_port_clash, replicas};
+use super::placement::{DownNodes, host_port_clash};
 use super::transfers::group_of;
 use super::{MirrorRoom, affinity, disks};
 

@@ -5,13 +5,13 @@ use mill_model::{Phase, Workload};
 use mill_scheduler::Unplaceable;
 
 use super::placement::{self, PlacementRequest};
-use super::{DownNodes, desired_target, handover, sidecars};
+use super::{DownNodes, departures, desired_target, handover, sidecars};
 
 /// Returns the reason for which the next replica of a service can't be placed now. `None` if it can, if none is
 /// missing, or if one of the service's own replicas is about to free its resources.
 pub fn explain(cluster: &Cluster, down: &DownNodes, workload: &Workload) -> Option<Unplaceable> {
     let target = desired_target(cluster, down, workload)?;
-    let there = placement::replicas(cluster, workload, target.version).count();
+    let there = departures::replicas(cluster, workload, target.version).count();
     let leaves = |alloc: &std::sync::Arc<mill_fsm::Alloc>| {
         alloc.is_live() && alloc.stop.is_some() && alloc.status.phase != Phase::Lost
     };

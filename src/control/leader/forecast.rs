@@ -12,8 +12,9 @@ use mill_model::spec::{UpdateOrder, companions};
 use mill_model::{ContainerSpec, NodeId, ProjectSpec, ServiceSpec, Workload, WorkloadName};
 use mill_scheduler::{CandidateNodes, Request, Unplaceable, VolumeSite};
 
+use super::departures::replicas;
 use super::node_views::{give_back, views_without};
-use super::placement::{DownNodes, replicas};
+use super::placement::DownNodes;
 use super::volume_sites::VolumeSites;
 use super::{affinity, handover, replicas_of};
 

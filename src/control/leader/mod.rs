@@ -12,6 +12,7 @@ mod affinity;
 pub mod availability;
 mod copy_sites;
 mod deletions;
+mod departures;
 mod dependencies;
 mod deploys;
 pub mod disks;

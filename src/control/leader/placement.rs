@@ -9,13 +9,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use mill_fsm::command::NewAlloc;
-use mill_fsm::{Alloc, Cluster, Node, Runnable, Version};
+use mill_fsm::{Alloc, Cluster, Runnable, Version};
 use mill_model::ports::Port;
-use mill_model::{AllocId, ContainerSpec, DeployId, NodeId, Phase, ProjectName, ProjectSpec, Workload};
+use mill_model::{AllocId, ContainerSpec, DeployId, NodeId, ProjectName, ProjectSpec, Workload};
 use mill_scheduler::{
     CandidateNodes, NodeMismatch, NodeUnavailable, NodeView, Request, Unplaceable, VolumeSite,
 };
 
+use super::departures::{drains, failing_nodes, moves, replicas};
 use super::handover::{self, Handover};
 use super::image_sites::nodes_with_image;
 use super::node_views::{give_back, views};
@@ -211,12 +212,40 @@ impl<'a> Placer<'a> {
         (node, index): (NodeId, u32),
         deploy: DeployId,
     ) -> Option<NewAlloc> {
+        // A sidecar follows its owner, also on a node that is being drained.
+        let ignores_drain = wanted.runnable.container().network_owner().is_some();
+        self.place_at(wanted, (node, index), deploy, ignores_drain)
+    }
+
+    /// A place on a drained node that has run this version, if no other node takes it. The drain had to leave that replica there.
+    pub(super) fn place_back(
+        &mut self,
+        wanted: PlacementRequest<'_>,
+        index: u32,
+        deploy: DeployId,
+    ) -> Option<NewAlloc> {
+        let cluster = self.cluster;
+        let ended =
+            cluster.allocs_of(wanted.workload).filter(|it| it.version == wanted.version && !it.is_live());
+        let node = ended.filter(|it| it.index == index).max_by_key(|it| it.placed_at)?.node;
+        let has_no_place = drains(cluster, node)
+            && !wanted.runnable.container().has_anonymous_volumes()
+            && !handover::waits_for_writer(cluster, wanted)
+            && refusal(cluster, self.down, wanted).is_some();
+        has_no_place.then(|| self.place_at(wanted, (node, index), deploy, true))?
+    }
+
+    fn place_at(
+        &mut self,
+        wanted: PlacementRequest<'_>,
+        (node, index): (NodeId, u32),
+        deploy: DeployId,
+        ignores_drain: bool,
+    ) -> Option<NewAlloc> {
         let nodes = self.nodes.get_or_insert_with(|| views(self.cluster, self.down));
         let only = std::slice::from_mut(nodes.iter_mut().find(|view| view.id == node)?);
-        // A sidecar follows its owner, also on a node that is being drained.
         let unready = only[0].unready;
-        if wanted.runnable.container().network_owner().is_some() && unready == Some(NodeUnavailable::Draining)
-        {
+        if ignores_drain && unready == Some(NodeUnavailable::Draining) {
             only[0].unready = None;
         }
         let placed = wanted.candidates(only, &self.volumes, &[]).place(only);
@@ -396,66 +425,4 @@ pub(super) fn fits_after(
     let mut nodes = views(cluster, down);
     give_back(&mut nodes, old);
     wanted.later_candidates(&nodes, &VolumeSites::new(cluster)).place(&mut nodes).is_ok()
-}
-
-/// Returns the nodes of a version's replicas that stay. Nodes that are down or being drained are left out: their
-/// replicas are replaced elsewhere.
-pub(super) fn replicas(
-    cluster: &Cluster,
-    workload: &Workload,
-    version: Version,
-) -> impl Iterator<Item = NodeId> {
-    let stays = move |alloc: &&Arc<Alloc>| {
-        let leaves = alloc.status.phase == Phase::Lost || leaves_node(cluster, alloc);
-        alloc.is_wanted() && alloc.version == version && !leaves
-    };
-    cluster.allocs_of(workload).filter(stays).map(|alloc| alloc.node)
-}
-
-/// Returns the nodes on which replicas of this version keep failing. Ended ones are known for a while, so that a replica
-/// doesn't go round in a circle.
-pub(super) fn failing_nodes(cluster: &Cluster, workload: &Workload, version: Version) -> Vec<NodeId> {
-    let fails = |alloc: &&Arc<Alloc>| alloc.version == version && keeps_failing(alloc);
-    cluster.allocs_of(workload).filter(fails).map(|alloc| alloc.node).collect()
-}
-
-/// Returns true if the alloc's node gave it back after several failures, or can't begin it.
-pub(super) fn keeps_failing(alloc: &Alloc) -> bool {
-    alloc.status.given_back || cant_begin(alloc)
-}
-
-/// Returns true if the alloc never began, because its node's container runtime doesn't answer.
-pub(super) fn cant_begin(alloc: &Alloc) -> bool {
-    alloc.status.phase == Phase::Pending && alloc.status.ailment.is_some()
-}
-
-/// Returns true if the node is being drained.
-pub(super) fn drains(cluster: &Cluster, node: NodeId) -> bool {
-    cluster.nodes.get(&node).is_some_and(|node| node.drains)
-}
-
-/// Returns true if the node is being drained of its volumes too.
-pub(super) fn drains_volumes(cluster: &Cluster, node: NodeId) -> bool {
-    cluster.nodes.get(&node).is_some_and(Node::drains_volumes)
-}
-
-/// Returns true if the alloc is replaced by one on another node, because its node is being drained or the other one suits it
-/// better. One with a persistent volume goes when that is moved, and so does one that runs beside it.
-pub(super) fn leaves_node(cluster: &Cluster, alloc: &Alloc) -> bool {
-    let is_held = || has_data(cluster, alloc) || affinity::companion_with_data(cluster, alloc).is_some();
-    drains(cluster, alloc.node) && !is_held() || moves(cluster, alloc) || affinity::is_parted(cluster, alloc)
-}
-
-/// Returns true if the alloc or one of its sidecars has a volume on its node.
-pub(super) fn has_data(cluster: &Cluster, alloc: &Alloc) -> bool {
-    if cluster.mounts_of(alloc).next().is_some() {
-        return true;
-    }
-    let sidecars = Sidecars::of(cluster, &alloc.workload);
-    sidecars.have_data_beside(alloc)
-        || sidecars.site(&VolumeSites::new(cluster)).is_some_and(|site| site.node == alloc.node)
-}
-
-fn moves(cluster: &Cluster, alloc: &Alloc) -> bool {
-    cluster.rebalance.as_ref().is_some_and(|rebalance| rebalance.moves(&alloc.id))
 }

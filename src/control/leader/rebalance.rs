@@ -10,8 +10,9 @@ use mill_model::{AllocId, NodeId, Phase, Workload};
 use mill_scheduler::{Balancer, MovableService, NodeView, ReplicaMove};
 
 use super::availability::requirements::{self, MoveCheck};
+use super::departures::{keeps_failing, leaves_node};
 use super::node_views::views;
-use super::placement::{DownNodes, PlacementRequest, keeps_failing, leaves_node};
+use super::placement::{DownNodes, PlacementRequest};
 use super::sidecars::Sidecars;
 use super::volume_sites::VolumeSites;
 use super::{Decision, LeaderInput, affinity, desired_target};

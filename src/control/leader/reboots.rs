@@ -9,9 +9,10 @@ use mill_model::reboot::{RebootEffect, RebootImpact};
 use mill_model::{NodeId, VolumeId, Workload};
 
 use super::affinity;
+use super::departures::has_data;
 use super::desired_target;
 use super::mirrors::switch_target;
-use super::placement::{DownNodes, PlacementRequest, Placer, has_data};
+use super::placement::{DownNodes, PlacementRequest, Placer};
 use super::sidecars::Sidecars;
 
 /// Returns an entry for each workload with a live alloc on the node.

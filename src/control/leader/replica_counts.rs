@@ -9,8 +9,9 @@ use mill_fsm::{Alloc, Command, Deploy, DeployKind, StepState, StopReason};
 use mill_model::spec::companions;
 use mill_model::{AllocId, DeployId, ProjectName, Workload, WorkloadName};
 
+use super::departures::leaves_node;
 use super::per_node::NodeRollouts;
-use super::placement::{Placer, leaves_node};
+use super::placement::Placer;
 use super::rollbacks::is_going_down;
 use super::rollouts::{RolloutCause, RolloutInput};
 use super::sidecar_rollout::SidecarRollout;

@@ -99,7 +99,8 @@ impl DeployContext<'_, '_, '_> {
             Some(target) => lost_replicas_max(target.replicas, update),
             None => 0,
         };
-        let input = RolloutInput::new(self.facts, &workload, target, update);
+        let input =
+            RolloutInput { ignores_drains: true, ..RolloutInput::new(self.facts, &workload, target, update) };
         let input = input.passing_over_lost(may_be_lost).within_limit_per_node(target, self.facts.down);
         let input = input.keeping_what_serves();
         let rollout = input.rollout();

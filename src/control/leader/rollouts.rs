@@ -7,11 +7,10 @@ use mill_model::{AllocId, DeployId, NodeId, Phase, Timestamp, Workload};
 use mill_scheduler::{Action, Health, Replica, Rollout, RolloutStatus, max_per_node};
 
 use super::affinity::is_parted;
+use super::departures::{cant_begin, drains, failing_nodes, keeps_failing, leaves_node};
 use super::handover::must_stop_first;
 use super::lost_replicas::is_given_up_when_lost;
-use super::placement::{
-    DownNodes, PlacementRequest, Placer, cant_begin, drains, failing_nodes, keeps_failing, leaves_node,
-};
+use super::placement::{DownNodes, PlacementRequest, Placer};
 use super::readiness::replica;
 use super::shutdowns::is_left_to_finish;
 use super::sidecars::Sidecars;
@@ -37,6 +36,8 @@ pub(super) struct RolloutInput<'a> {
     pub(super) sidecars: Sidecars<'a>,
     /// The order of `update`, unless a sidecar needs stop-first.
     pub(super) order: UpdateOrder,
+    /// True in a rollback, which restores the replicas first. A drain moves them afterwards, if it can.
+    pub(super) ignores_drains: bool,
     pub(super) now: Timestamp,
 }
 
@@ -62,6 +63,7 @@ impl<'a> RolloutInput<'a> {
             beside: None,
             sidecars,
             order,
+            ignores_drains: false,
             now: facts.now,
         }
     }
@@ -272,7 +274,13 @@ impl<'a> RolloutInput<'a> {
             }
         }
         if let Some(wanted) = self.wanted() {
-            let allocs = placing.place(wanted, &starts, on_behalf.deploy);
+            let mut allocs = placing.place(wanted, &starts, on_behalf.deploy);
+            if allocs.is_empty()
+                && self.ignores_drains
+                && let Some(index) = starts.first()
+            {
+                allocs.extend(placing.place_back(wanted, *index, on_behalf.deploy));
+            }
             if !allocs.is_empty() {
                 decision.commands.push(Command::PlaceAllocs(allocs));
             }
@@ -308,7 +316,7 @@ impl<'a> RolloutInput<'a> {
         let is_new = self.to.is_some_and(|target| target.version == alloc.version);
         is_new
             && !self.is_lost(alloc)
-            && !leaves_node(self.cluster, alloc)
+            && (self.ignores_drains && drains(self.cluster, alloc.node) || !leaves_node(self.cluster, alloc))
             && !self.moving.contains(&alloc.id)
             && !self.sidecars.displace(alloc)
     }

@@ -13,9 +13,9 @@ use mill_fsm::{Cluster, DataCommand};
 use mill_model::{NodeId, NodeName, ProjectName, ServiceSpec, VolumeId};
 
 use super::copy_sites::Purpose;
+use super::departures::drains_volumes;
 use super::disks::is_away;
 use super::fetches::want;
-use super::placement::drains_volumes;
 use super::transfers::{VolumeGroup, choose_node, choose_node_for, group_of, ids_of, pass_over};
 use super::{Decision, DownNodes, LeaderInput, affinity};
 

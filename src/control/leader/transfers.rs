@@ -18,10 +18,11 @@ use mill_model::{Bytes, NodeId, ProjectName, Timestamp, Timings, TransferId, Vol
 use mill_scheduler::{CandidateNodes, NodeView, Request};
 
 use super::copy_sites::Purpose;
+use super::departures::drains_volumes;
 use super::fetches::want;
 use super::mirrors::{REPLACE_AFTER, replacement_time, switch_target};
 use super::node_views::views_without;
-use super::placement::{DownNodes, drains_volumes};
+use super::placement::DownNodes;
 use super::volume_users::{nodes_of_siblings, reserve_users, undeployed_veto};
 use super::{Decision, LeaderInput, MirrorRoom, affinity, disks, disposable, mirror_room};
 use crate::prefetch::PrefetchState;

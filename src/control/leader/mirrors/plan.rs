@@ -14,7 +14,7 @@ use mill_model::names::VolumeName;
 use mill_model::{NodeId, ProjectName, ServiceSpec, VolumeId};
 
 use super::{choose_secondary, choose_successor, replacement_time, requires_zones};
-use crate::leader::placement::drains_volumes;
+use crate::leader::departures::drains_volumes;
 use crate::leader::transfers::VolumeGroup;
 use crate::leader::{Decision, DownNodes, LeaderInput};
 

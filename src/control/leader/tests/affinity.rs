@@ -107,6 +107,26 @@ fn failover_prefers_a_node_without_a_rival_of_a_follower() {
 }
 
 #[test]
+fn rollback_returns_to_the_drained_node_that_alone_may_run_the_old_version() {
+    let pinned = |image, node: &str| {
+        let mut spec = ServiceSpec {
+            place: vec![Place::Node { name: node.parse().unwrap() }],
+            ..service("web", image, 1, &[])
+        };
+        spec.update.order = UpdateOrder::StopFirst;
+        spec
+    };
+    let mut world = three_nodes();
+    world.fails.push(("broken", Failure::Exited { code: 1 }));
+    deploy(&mut world, vec![pinned("v1", "node-1")]);
+    world.apply(Command::DrainNode { node: NodeId(1), drains: true }).unwrap();
+
+    let id = world.begin(&project("shop", vec![pinned("broken", "node-2")], vec![]), DeployKind::Deploy);
+    world.settle("shop/web");
+    assert_eq!((world.outcome(id), world.images("shop/web")), (Outcome::Failed, vec!["v1".to_owned()]));
+}
+
+#[test]
 fn drain_and_deploy_do_not_part_a_follower_that_cannot_move() {
     let pin = |node: u64| Place::Node { name: format!("node-{node}").parse().unwrap() };
     let web = ServiceSpec { place: vec![beside("z"), pin(1)], ..service("web", "web", 1, &[]) };
