@@ -4,10 +4,10 @@ use std::error::Error as _;
 
 use mill_api::transfers::{self, Transfer, TransferKind, TransferQuery, TransferRequest};
 use mill_api::{ApiError, Code};
-use mill_control::leader::DownNodes;
 use mill_control::leader::transfers::{
     VolumeGroup, choose_node, follower_veto, group_of, new_transfer, pass_over,
 };
+use mill_control::leader::{DownNodes, undeployed_veto};
 use mill_fsm::transfer::{self as stored, TransferKind as Kind, TransferStep};
 use mill_fsm::volume::Volume;
 use mill_fsm::volume_kind::Operation;
@@ -387,14 +387,21 @@ fn choose_preferring(
     cluster: &Cluster,
     down: &DownNodes,
     (id, volumes): (&VolumeId, &VolumeGroup),
-    mut preferred: impl Iterator<Item = NodeId>,
+    preferred: impl Iterator<Item = NodeId>,
     veto: impl Fn(NodeId) -> Option<String>,
 ) -> Answer<NodeId> {
     let group = (&id.project, volumes);
-    let only = |wanted| {
-        choose_node(cluster, down, group, |node| pass_over(node != wanted).or_else(|| veto(node))).ok()
+    let preferred: Vec<NodeId> = preferred.collect();
+    let choose = |veto: &dyn Fn(NodeId) -> Option<String>| {
+        let only = |wanted: &NodeId| {
+            choose_node(cluster, down, group, |node| pass_over(node != *wanted).or_else(|| veto(node))).ok()
+        };
+        preferred.iter().find_map(only).map_or_else(|| choose_node(cluster, down, group, veto), Ok)
     };
-    preferred.find_map(only).map_or_else(|| choose_node(cluster, down, group, &veto), Ok).map_err(|reasons| {
+
+    // The last config of a project that is down is only a guess at its next one.
+    let for_last_config = choose(&|node| veto(node).or_else(|| undeployed_veto(cluster, group, node)));
+    for_last_config.or_else(|_| choose(&veto)).map_err(|reasons| {
         ApiError::new(Code::Unplaceable, format!("no node is available for `{id}`"))
             .because(reasons)
             .hint("`mill nodes` shows what is free")

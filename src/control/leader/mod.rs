@@ -82,7 +82,7 @@ pub use spawns::explain_spawn;
 use targets::stored_target;
 pub use targets::{desired_target, replicas_of};
 pub use turn::DecisionTurn;
-pub use volume_users::excluded_replica_volume;
+pub use volume_users::{excluded_replica_volume, undeployed_veto};
 
 use crate::prefetch::{PrefetchPlan, PrefetchTracker};
 

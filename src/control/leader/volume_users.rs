@@ -58,7 +58,7 @@ pub(super) fn reserve_users(
 }
 
 /// Returns a reason if a project that is down couldn't start on a node again, with its last config. It reserves no resources.
-pub(super) fn undeployed_veto(
+pub fn undeployed_veto(
     cluster: &Cluster,
     (project, volumes): (&ProjectName, &VolumeGroup),
     node: NodeId,
