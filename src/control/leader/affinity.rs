@@ -194,7 +194,7 @@ pub(super) fn followers_in<'a>(cluster: &'a Cluster, service: &Workload) -> Vec<
 
 /// Lists the followers that need the next replica of a service, because no node in `staying` may run them.
 ///
-/// A planned move must not leave them behind. The list is empty in a failover, where the service has to start anywhere.
+/// A planned move must not leave them behind. The list is empty if the service is lost or failing, and has to start anywhere.
 pub(super) fn needy_followers<'a>(
     cluster: &'a Cluster,
     service: &Workload,
@@ -206,10 +206,11 @@ pub(super) fn needy_followers<'a>(
     };
     let is_together = |follower: &ServiceSpec| {
         let follower = Workload { project: service.project.clone(), name: follower.name.clone() };
-        cluster
-            .allocs_of(&follower)
-            .filter(|it| is_staying(it))
-            .any(|theirs| cluster.allocs_of(service).any(|own| is_staying(own) && own.node == theirs.node))
+        cluster.allocs_of(&follower).filter(|it| is_staying(it)).any(|theirs| {
+            cluster
+                .allocs_of(service)
+                .any(|own| own.is_wanted() && own.status.phase == Phase::Healthy && own.node == theirs.node)
+        })
     };
     let followers = services_of(cluster, &service.project)
         .filter(|it| companions(&it.place).any(|name| *name == service.name));

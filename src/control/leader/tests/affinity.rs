@@ -248,6 +248,10 @@ fn follower_that_cannot_follow_is_forecast_and_reported() {
     let forecasts = forecast(&world.cluster, &world.down, &target, &steps);
     assert!(forecasts[&follower.name].unplaceable.is_some(), "{forecasts:?}");
 
+    // A running service would stay with its follower.
+    let mut stopped = services("node-1");
+    stopped[1].replicas = 0;
+    deploy(&mut world, stopped);
     assert_eq!(deploy(&mut world, services("node-2")), 1);
     assert_eq!(left_behind(&world.cluster, &world.down).len(), 1);
 }
