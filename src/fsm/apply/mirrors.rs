@@ -216,6 +216,11 @@ impl Cluster {
                 self.drop_former_copy(&mut mirror);
                 self.note_short_images(&mut mirror, &request.sizes);
             }
+            MirrorStep::Leave
+                if self.level >= MIRROR_CHANGES && request.sizes.values().any(|size| size.0 == 0) =>
+            {
+                mirror.copy_complete_at = None;
+            }
             MirrorStep::Ready | MirrorStep::Leave => {}
         }
         // The users of a switch run again until the secondary has caught up.

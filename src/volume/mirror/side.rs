@@ -10,6 +10,7 @@ use mill_fsm::transfer::TransferState;
 use mill_model::mirror::{
     CopyFiles, CopyState, DiskState, Link, MirrorConnection, MirrorCopy, MirrorEpoch, MirrorId,
 };
+use mill_model::names::VolumeName;
 use mill_model::{Bytes, NodeId, Phase};
 
 use super::MirrorOperation;
@@ -330,6 +331,12 @@ fn operation_for(
         Action::Close => MirrorOperation::Close(seen.copies.clone(), is_primary.then_some(mirror.pair.epoch)),
         Action::Serve => MirrorOperation::Serve(members()),
         Action::Connect if is_primary => MirrorOperation::Connect(members(), connection(context, mirror)?),
+        // The new image is empty until the primary fills it, and the state must not offer it for a failover meanwhile.
+        Action::Connect | Action::Resume
+            if mirror.copy_complete_at.is_some() && missing_images(context, seen).next().is_some() =>
+        {
+            return Some(request(context, mirror, seen, MirrorStep::Leave));
+        }
         Action::Connect => MirrorOperation::Receive(members(), connection(context, mirror)?),
         Action::Resume => {
             let connection = MirrorConnection { resumes: true, ..connection(context, mirror)? };
@@ -350,6 +357,9 @@ fn request(context: &Context<'_>, mirror: &Mirror, seen: &Observation, step: Mir
             sizes.extend(files.and_then(|files| files.size).map(|size| (copy.volume.name.clone(), size)));
         }
     }
+    if step == MirrorStep::Leave {
+        sizes.extend(missing_images(context, seen).map(|name| (name.clone(), Bytes(0))));
+    }
     Operation::write(MirrorCommand::Advance(MirrorRequest {
         id: mirror.id,
         node: context.node,
@@ -358,6 +368,18 @@ fn request(context: &Context<'_>, mirror: &Mirror, seen: &Observation, step: Mir
         step,
         sizes,
     }))
+}
+
+/// Lists the volumes of which this node has no image. An earlier level can't record that.
+fn missing_images<'a>(
+    context: &Context<'_>,
+    seen: &'a Observation,
+) -> impl Iterator<Item = &'a VolumeName> + use<'a> {
+    let can_record = context.cluster.level >= MIRROR_CHANGES;
+    let copies = seen.copies.iter().zip(&seen.states);
+    let missing =
+        copies.filter(move |(_, state)| can_record && state.files.is_some_and(|files| files.size.is_none()));
+    missing.map(|(copy, _)| &copy.volume.name)
 }
 
 /// Lists the mirror's volumes, followed on the primary by the planned ones.

@@ -2,6 +2,7 @@
 
 mod disk_space;
 mod jobs;
+mod lost_copies;
 mod restores;
 mod zones;
 
