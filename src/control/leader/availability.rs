@@ -112,6 +112,8 @@ pub struct Layout<'a> {
     room: MirrorRoom,
     /// The services of the planned project that need a secondary, each with the node that it would get.
     planned_users: BTreeMap<&'a WorkloadName, Result<NodeId, Unplaceable>>,
+    /// A service of the planned project whose mirror would have to move to another node.
+    displaced_user: Option<&'a WorkloadName>,
 }
 
 struct Placed<'a> {
@@ -161,6 +163,7 @@ impl<'a> Layout<'a> {
             mirrored,
             room,
             planned_users: BTreeMap::new(),
+            displaced_user: None,
         }
     }
 
@@ -228,6 +231,11 @@ impl<'a> Layout<'a> {
         if let Some(view) = self.nodes.iter_mut().find(|view| view.id == to) {
             view.free = view.free.minus(alloc.resources);
         }
+    }
+
+    /// Returns a service whose mirror has to be copied to another node after the planned deploy.
+    pub const fn displaced_user(&self) -> Option<&'a WorkloadName> {
+        self.displaced_user
     }
 
     /// Lists the services that are meant to run, by project.

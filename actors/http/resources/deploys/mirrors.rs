@@ -1,11 +1,16 @@
 //! Announces the sizes that volumes get for their mirrors, and refuses mirrors for which the nodes lack the space.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
 use mill_api::plan::{Warning, WarningCode};
 use mill_api::volumes::Volume;
 use mill_api::{ApiError, Code};
-use mill_fsm::Cluster;
+use mill_control::leader::DownNodes;
+use mill_control::leader::availability::Layout;
 use mill_fsm::level::MIRROR_CHANGES;
 use mill_fsm::mirror::{keeps_anonymous_volume, mirrored_by, required_users};
+use mill_fsm::{Cluster, DeployKind};
 use mill_model::limits::{MIRROR_PORTS, MIRROR_SIZE_MIN};
 use mill_model::mirror::automatic_size;
 use mill_model::names::VolumeName;
@@ -34,8 +39,12 @@ pub(super) async fn check(
     let cluster = server.cluster();
     let required = required_mirrors(&cluster, target);
     let first_warning = required.iter().find_map(|it| Some((it.user, single_copy(&cluster, &it.id)?)));
-    if let Some((user, warning)) = first_warning.or_else(|| mirrors_apart(&cluster, target)) {
-        notes.entry(user.clone()).or_default().push(warning);
+    let first_warning = first_warning.or_else(|| mirrors_apart(&cluster, target));
+    let first_warning = first_warning.map(|(user, warning)| (user.clone(), warning));
+    if let Some((user, warning)) =
+        first_warning.or_else(|| displaced_mirror(&cluster, &server.down(), target))
+    {
+        notes.entry(user).or_default().push(warning);
     }
 
     let new: Vec<&RequiredMirror<'_>> =
@@ -139,6 +148,24 @@ fn mirrors_apart<'a>(cluster: &Cluster, target: &'a ProjectSpec) -> Option<(&'a 
         );
         Some((group.first()?.name, warning))
     })
+}
+
+/// Warns of a mirror whose node no longer suits its services, as after a new constraint or a larger reservation.
+fn displaced_mirror(
+    cluster: &Cluster,
+    down: &DownNodes,
+    target: &ProjectSpec,
+) -> Option<(WorkloadName, Warning)> {
+    cluster.mirrors.values().find(|mirror| mirror.project == target.name)?;
+    let steps = cluster.preview(&Arc::new(target.clone()), DeployKind::Deploy, &BTreeSet::new());
+    let none = DownNodes::new();
+    let user = Layout::new(cluster, &none).after_deploy(down, target, &steps).displaced_user()?;
+    let warning = Warning::new(
+        WarningCode::FirstMirror,
+        "its mirror's node no longer suits it, so it can't fail over until its data is copied to another, after the deploy",
+        "`mill volume list` says `in sync` when it can",
+    );
+    Some((user.clone(), warning))
 }
 
 fn reservation(total: Bytes) -> Warning {

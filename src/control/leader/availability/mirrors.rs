@@ -59,6 +59,9 @@ impl<'a> Layout<'a> {
             let secondary = self.take_secondary(target, &users, primary, present);
             for user in users {
                 if let Ok(node) = secondary {
+                    if present.is_some_and(|present| present != node) {
+                        self.displaced_user.get_or_insert(&user.name);
+                    }
                     affinity::add(&mut self.nodes, node, (&target.name, user), Presence::Copy);
                 }
                 self.planned_users.insert(&user.name, secondary.clone());

@@ -1,5 +1,7 @@
 //! Tests the events that cost a mirror its copy.
 
+use mill_model::spec::Place;
+
 use super::*;
 
 #[test]
@@ -20,4 +22,16 @@ fn secondary_without_its_image_is_no_copy_to_fail_over_to() {
     };
     world.apply(MirrorCommand::Advance(leave).into()).unwrap();
     assert_eq!(mirror(&world).old_copy(), None);
+}
+
+#[test]
+fn deploy_that_excludes_the_secondary_is_forecast_to_move_the_mirror() {
+    let world = in_sync();
+    for (node, is_displaced) in [("node-2", true), ("node-3", false)] {
+        let place = vec![Place::NotNode { name: node.parse().unwrap() }];
+        let target = project("shop", vec![ServiceSpec { place, ..database(Availability::High) }], vec![]);
+        let steps = world.cluster.preview(&target, DeployKind::Deploy, &BTreeSet::new());
+        let layout = Layout::new(&world.cluster, &world.down).after_deploy(&world.down, &target, &steps);
+        assert_eq!(layout.displaced_user().is_some(), is_displaced, "{node}");
+    }
 }
