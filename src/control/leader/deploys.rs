@@ -210,7 +210,11 @@ impl<'a> DeployContext<'a, '_, '_> {
             return self.advance(step, StepState::Done, None);
         }
         let cause = RolloutCause { deploy: self.deploy.id, old: StopReason::Replaced };
-        rollouts.awaiting_images(self.facts, cause).carry_out(cause, self.placing, self.decision);
+        rollouts.keeping_strays().awaiting_images(self.facts, cause).carry_out(
+            cause,
+            self.placing,
+            self.decision,
+        );
     }
 
     /// Returns the reason for a step that is over its time, with what it was waiting for.

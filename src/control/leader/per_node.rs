@@ -103,6 +103,16 @@ impl<'a> NodeRollouts<'a> {
             .find_map(|node| facts.fetching.shortage(node, self.wanted.workload, image, deploy))
     }
 
+    /// Keeps the replicas on nodes that the new version excludes: until it serves elsewhere, or with stop-first until it has a node.
+    pub(super) fn keeping_strays(mut self) -> Self {
+        let is_awaited =
+            |it: &Rollout| it.order == UpdateOrder::StartFirst && it.next() != RolloutStatus::Done;
+        if self.rollouts.is_empty() || self.rollouts.values().any(is_awaited) {
+            self.strays.clear();
+        }
+        self
+    }
+
     /// Leaves out the stop-first nodes that don't have the new image yet, so that their replicas go on until then.
     pub(super) fn awaiting_images(mut self, facts: &LeaderInput<'_>, cause: RolloutCause) -> Self {
         let container = self.wanted.runnable.container();

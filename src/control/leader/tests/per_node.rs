@@ -65,3 +65,21 @@ fn update_goes_node_by_node_and_a_bad_one_stops_at_the_first() {
         }
     }
 }
+
+#[test]
+fn old_replicas_stay_if_the_new_version_suits_no_node_or_fails_on_its_own() {
+    for (image, logs) in [("a2", "nowhere"), ("broken", "new")] {
+        let mut world = three_nodes();
+        world.fails.push(("broken", Failure::Exited { code: 1 }));
+        world.join(4, 1024, &[("logs", "new")]);
+        begin(&mut world, "a1", UpdateOrder::StartFirst);
+        world.settle("shop/agent");
+
+        let place = vec![Place::Label { label: "logs".into(), is: logs.into() }];
+        let moved = ServiceSpec { per_node: true, place, ..service("agent", image, 1, &[]) };
+        let id = world.begin(&project("shop", vec![moved], vec![]), DeployKind::Deploy);
+        assert_eq!(world.settle("shop/agent"), 3, "{image}");
+        world.pass(defaults::UPDATE_DEADLINE);
+        assert_eq!((world.settle("shop/agent"), world.outcome(id)), (3, Outcome::Failed), "{image}");
+    }
+}
