@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use imbl::OrdMap;
 use mill_model::names::VolumeName;
+use mill_model::spec::Route;
 use mill_model::{
-    AllocId, Commit, DeployId, Failure, NodeName, ProjectName, ProjectSpec, RunAction, SecretId, Timestamp,
-    WorkloadName,
+    AllocId, Commit, DeployId, Failure, NodeName, ProjectName, ProjectSpec, RunAction, SecretId, ServiceSpec,
+    Timestamp, WorkloadName,
 };
 use serde::{Deserialize, Serialize};
 
@@ -353,6 +354,18 @@ impl Deploy {
         let was_stopped = self.before.get(name).is_some_and(|service| service.is_stopped);
         self.kind.run_action(name) == Some(RunAction::Stop)
             || was_stopped && !self.kind.starts(name, &self.kept)
+    }
+
+    /// Lists the services that a new one may succeed: those that the deploy removes, and those whose route or port it takes.
+    pub fn predecessors<'a>(&'a self, new: &'a ServiceSpec) -> impl Iterator<Item = &'a ServiceSpec> {
+        let shares_clients = |old: &ServiceSpec| {
+            let has_route =
+                |route: &Route| old.routes.iter().any(|it| it.host == route.host && it.path == route.path);
+            new.routes.iter().any(has_route)
+                || new.listen.iter().any(|port| old.listen.iter().any(|it| it.at == port.at))
+        };
+        let running = self.before.values().filter(|old| old.target().replicas > 0).map(|old| &*old.spec);
+        running.filter(move |old| self.target.service(&old.name).is_none() || shares_clients(old))
     }
 
     /// The first step that has failed.

@@ -328,6 +328,9 @@ pub const KEPT_DISPOSABLES: u32 = 29;
 /// The first level at which a replica that replaces another outside a deploy depends on the state of its project.
 pub const REPLACEMENTS: u32 = 29;
 
+/// The first level at which a new service must become healthy if it takes the route or the port of another.
+pub(crate) const ROUTE_SUCCESSORS: u32 = 29;
+
 /// The first level at which a replica can hold a lease. Nodes below it would let it run on without one.
 pub const LEASES: u32 = 29;
 

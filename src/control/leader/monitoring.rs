@@ -90,13 +90,16 @@ impl DeployContext<'_, '_, '_> {
     }
 }
 
-/// `None` unless the step has replaced a version that worked.
+/// `None` unless the step has replaced a version or another service that worked.
 fn period(deploy: &Deploy, step: &Step) -> Option<Duration> {
     let spec = deploy.service(&step.name)?;
     let period = spec.update.monitor.or(spec.health.is_none().then_some(UPDATE_MONITOR))?;
-    let had_replicas = step.from.is_some_and(|from| from.replicas > 0);
-    (step.change == Change::Replace && had_replicas && !step.ignores_health && !period.is_zero())
-        .then_some(period)
+    let has_predecessor = match step.change {
+        Change::Replace => step.from.is_some_and(|from| from.replicas > 0),
+        Change::Create => deploy.predecessors(spec).next().is_some(),
+        _ => false,
+    };
+    (has_predecessor && !step.ignores_health && !period.is_zero()).then_some(period)
 }
 
 /// A replica that has crashed gets its whole period after its restart.

@@ -12,7 +12,7 @@ use crate::cluster::{Cluster, Runnable};
 use crate::command::{ApplyResult, CommandOutput};
 use crate::deploy::{Change, Deploy, DeployKind, Step, StepReason, StepState, Target};
 use crate::event::EventKind;
-use crate::level::{MONITORED_UPDATES, PROJECT_ROLLBACKS};
+use crate::level::{MONITORED_UPDATES, PROJECT_ROLLBACKS, ROUTE_SUCCESSORS};
 use crate::project::{Project, Service, Task};
 use crate::rejected::Rejected;
 use crate::trial::CanaryPhase;
@@ -28,11 +28,16 @@ impl Cluster {
         }
         let gone = project.services.iter().filter(|(name, _)| !steps.contains_key(*name));
         let removals: Vec<Step> = gone.map(|(name, service)| self.removal(name, service)).collect();
-        // A new service may be the successor of one that is removed.
-        let workload = |step: &Step| Workload { project: project.name.clone(), name: step.name.clone() };
-        if removals.iter().any(|step| self.may_be_healthy(&workload(step))) {
-            for step in steps.clone().values().filter(|step| step.change == Change::Create) {
-                steps.insert(step.name.clone(), Step { ignores_health: false, ..step.clone() });
+        // A new service may be the successor of one that works, and then has to work too.
+        let works = |name: &WorkloadName| {
+            self.may_be_healthy(&Workload { project: project.name.clone(), name: name.clone() })
+        };
+        for spec in &deploy.target.services {
+            if let Some(step) = steps.get_mut(&spec.name).filter(|step| step.change == Change::Create) {
+                let is_successor = removals.iter().any(|removal| works(&removal.name))
+                    || self.level >= ROUTE_SUCCESSORS
+                        && deploy.predecessors(spec).any(|old| works(&old.name));
+                step.ignores_health &= !is_successor;
             }
         }
         let due = due_tasks(self.level, deploy, project, &steps);

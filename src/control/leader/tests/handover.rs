@@ -217,6 +217,7 @@ fn bind_mount_has_one_writer_when_it_passes_to_another_service() {
                 live.filter(|alloc| world.cluster.runnables[&alloc.version.hash].container().is_stateful());
             assert!(writers.count() <= 1, "{last}");
         }
+        world.settle(last);
         assert_eq!(world.healthy(last).len(), 1, "{last}");
     }
 }

@@ -1,7 +1,7 @@
 //! Tests deploys of services with Docker's lifecycle.
 
 use mill_model::outage::{Outage, Reachability};
-use mill_model::spec::Lifecycle;
+use mill_model::spec::{Lifecycle, Route};
 use mill_model::{Ended, Incarnation};
 
 use super::*;
@@ -228,4 +228,29 @@ fn monitored_replica_that_exits_while_its_daemon_is_down_fails_the_update() {
     world.probed.insert(alloc.node, Outage { machine: Reachability::Up, exited: [alloc.id.clone()].into() });
     while world.decide() {}
     assert_eq!(world.state(id, "worker"), StepState::RollingBack);
+}
+
+#[test]
+fn successor_of_another_service_is_rolled_back_if_it_crashes_after_its_start() {
+    let routed = |name, image| {
+        let route = Route::new("shop.test", "/", 80.try_into().unwrap());
+        ServiceSpec { routes: vec![route], ..docker(name, image, &[], &[]) }
+    };
+    let renamed = vec![routed("green", "v2")];
+    let in_front = vec![docker("blue", "v1", &[], &[]), routed("green", "v2")];
+    for services in [renamed, in_front] {
+        let mut world = World::new();
+        begin(&mut world, vec![routed("blue", "v1")]);
+        world.settle("shop/blue");
+
+        let id = begin(&mut world, services);
+        while world.work() | world.decide() {}
+        assert!(world.deploy(id).is_active(), "it is monitored");
+        report(&mut world, "green", Phase::Waiting);
+        world.settle("shop/blue");
+
+        assert_eq!((world.outcome(id), world.healthy("shop/blue").len()), (Outcome::Failed, 1));
+        let routes = world.cluster.routes();
+        assert!(routes.iter().map(|(service, _)| service.name.as_str()).eq(["blue"]), "{routes:?}");
+    }
 }

@@ -198,6 +198,7 @@ fn renamed_service_gets_its_volume_after_the_old_one_has_ended() {
         while world.decide() | world.work() {
             assert!(world.cluster.volume_users(&"shop/x".parse().unwrap()).count() <= 1, "shared: {shared}");
         }
+        world.settle("shop/b");
         assert_eq!((world.outcome(id), world.healthy("shop/b").len()), (Outcome::Succeeded, 1));
     }
 }
