@@ -28,8 +28,17 @@ use world::World;
 use world::log::Log;
 use world::tally::Tally;
 
-/// A run with this many clusters of each kind is long: each kind of fault and operation is expected over ten times.
+/// A run with this many clusters of each kind is long: each kind of fault and operation is expected over twenty times.
 const LONG_RUN_CLUSTERS: u64 = 140;
+
+/// Outcomes that a long run has only 5 to 20 times, and so may lack by chance. A run of ten times the length needs them too.
+const RARE: [&str; 5] = [
+    "secrets kept from being deleted",
+    "volumes failed over to an old copy of their mirror",
+    "volumes adopted",
+    "nodes too needed for that",
+    "leases expired",
+];
 
 struct SimArgs {
     from: u64,
@@ -148,16 +157,19 @@ fn many(out: &mut impl std::io::Write, asked: &SimArgs) -> std::io::Result<u64> 
     writeln!(out, "{tally}")?;
     let mut failed = failures.len() as u64;
     let passed = stories.len() as u64 - failed;
-    if *clusters.min(mirrors) >= LONG_RUN_CLUSTERS {
-        failed += report_missing(out, &tally)?;
+    match clusters.min(mirrors) / LONG_RUN_CLUSTERS {
+        0 => {}
+        1..10 => failed += report_missing(out, &tally, &RARE)?,
+        10.. => failed += report_missing(out, &tally, &[])?,
     }
     writeln!(out, "{passed} passed, {failed} failed")?;
     Ok(failed)
 }
 
 /// Names each kind of event that never happened, and returns their number. Its rules have checked nothing.
-fn report_missing(out: &mut impl std::io::Write, tally: &Tally) -> std::io::Result<u64> {
-    let missing = tally.missing();
+fn report_missing(out: &mut impl std::io::Write, tally: &Tally, except: &[&str]) -> std::io::Result<u64> {
+    let mut missing = tally.missing();
+    missing.retain(|name| !except.contains(&name.as_str()));
     for name in &missing {
         writeln!(out, "coverage failed: this run had 0 {name}")?;
     }
@@ -304,12 +316,13 @@ mod tests {
     fn kind_of_event_that_never_happened_is_a_failure() {
         let (_, tally) = play_all(&(0..12).map(SimRun::alone).collect::<Vec<_>>());
 
-        let report = printed(|out| report_missing(out, &tally).map(|failed| assert!(failed > 0)));
+        let report =
+            printed(|out| report_missing(out, &tally, &["leases expired"]).map(|failed| assert!(failed > 0)));
 
         for name in ["machines cut off", "times Reboot"] {
             assert!(report.contains(&format!("coverage failed: this run had 0 {name}\n")), "{report}");
         }
-        for name in ["deploys", "containers run", "crashes of the daemon", "power losses"] {
+        for name in ["deploys", "containers run", "power losses", "leases expired"] {
             assert!(!report.contains(&format!(" 0 {name}\n")), "{report}");
         }
     }

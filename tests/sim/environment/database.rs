@@ -6,15 +6,17 @@ use mill_control::leader::disks::next_node;
 use mill_control::leader::transfers::{group_of, new_transfer};
 use mill_fsm::backup::{BackupStatus, BackupStore, StateSaved, StoreStatus};
 use mill_fsm::cloud::{CloudCommand, DiskStep, Provider};
-use mill_fsm::transfer::{TransferKind, TransferStep};
+use mill_fsm::transfer::{TransferKind, TransferState, TransferStep};
 use mill_fsm::{Cluster, Command, DataCommand, DeployKind};
 use mill_model::cloud::{ProviderName, Server};
 use mill_model::spec::{StandbyPolicy, UpdateOrder, VolumeKind, VolumeMount};
 use mill_model::{
     Bytes, Digest, ImageRef, Millicores, NodeId, ProjectSpec, Resources, ServiceSpec, VolumeId,
 };
+use mill_volume::new_copy;
 
 use super::Kind;
+use super::storage::Content;
 use super::user::{begin, name};
 use crate::daemon::raft::Proposer;
 use crate::world::{Event, SimResult, World};
@@ -33,6 +35,10 @@ impl World {
         }
         let next = self.dice.between(200, 6000);
         self.at(next, Event::DatabaseUser);
+        // Some clients go away before they upload.
+        if self.dice.percent(70) {
+            self.upload()?;
+        }
         self.visit_any();
         let Some(daemon) = self.here.daemon.as_ref().filter(|it| it.leader.is_some() || self.is_cluster())
         else {
@@ -66,6 +72,32 @@ impl World {
             self.lost_volume(cluster).map(Command::ResetVolume),
         ];
         commands.into_iter().flatten().try_for_each(|command| self.propose(command, Proposer::Node))
+    }
+
+    /// Does the work of the API for an import that waits for its files.
+    fn upload(&mut self) -> SimResult {
+        let Some((_, cluster)) = &self.truth else { return Ok(()) };
+        let import = cluster
+            .active_transfers()
+            .find(|it| it.kind == TransferKind::Import && it.state == TransferState::Copying);
+        let Some((import, id)) = import.and_then(|it| Some((it, it.volume_ids().next()?))) else {
+            return Ok(());
+        };
+        let (transfer, node, copy) = (import.id, import.to, new_copy(cluster, import, &id));
+
+        self.visit(node);
+        if self.here.id != node || self.here.daemon.is_none() {
+            return Ok(());
+        }
+        let content = Content::Written(self.number());
+        let content = *self.volumes.uploads.entry(copy.stamp).or_insert(content);
+        if !self.files(&id).is_some_and(|files| files.stage(copy) && files.fill(copy.stamp, content)) {
+            return Ok(());
+        }
+        self.propose(
+            DataCommand::AdvanceTransfer(transfer, TransferStep::Copied(Bytes(1))).into(),
+            Proposer::User,
+        )
     }
 
     fn set_up(&mut self, cluster: &Cluster) -> Option<Command> {
@@ -155,7 +187,7 @@ impl World {
                 TransferKind::Move { from: volume.node, is_for_drain: false },
             ),
             35..60 => DataCommand::RequestBackup(id).into(),
-            60..80 => {
+            60..77 => {
                 let backup = volume.backups.last.as_ref()?.id.clone();
                 let mut volumes = group_of(cluster, &id);
                 let saved = &self.volumes.backups.get(&backup)?.volumes;
@@ -168,7 +200,7 @@ impl World {
                 };
                 transfer(volumes, home, kind)
             }
-            80..82 => transfer([(id.name.clone(), volume.size)].into(), home, TransferKind::Import),
+            77..82 => transfer([(id.name.clone(), volume.size)].into(), home, TransferKind::Import),
             82..88 => DataCommand::AdvanceTransfer(cluster.transfer_of(&id)?.id, TransferStep::Cancel).into(),
             88..90 => DataCommand::CancelBackup(id).into(),
             90..95 => {

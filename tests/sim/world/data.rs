@@ -42,6 +42,8 @@ pub(crate) struct VolumeWorld {
     diverged: BTreeSet<(VolumeId, Stamp)>,
     /// The backup store. The volumes of one instant have one id.
     pub(crate) backups: BTreeMap<String, StoredBackup>,
+    /// The content of each import, by the stamp of its copy.
+    pub(crate) uploads: BTreeMap<Timestamp, Content>,
     pub(crate) skipped: Option<SkippedStep>,
     pub(crate) usage: BTreeMap<(VolumeId, Stamp), Usage>,
     /// The data that each copy must have, once it has been a volume.
@@ -312,7 +314,8 @@ impl World {
     }
 
     fn follow_transfer(&mut self, cluster: &Cluster, former: (VolumeId, Stamp), volume: &Volume) {
-        let VolumeWorld { expected, backups, replaced, diverged, standby_contents, .. } = &mut self.volumes;
+        let VolumeWorld { expected, backups, replaced, diverged, standby_contents, uploads, .. } =
+            &mut self.volumes;
         let id = former.0.clone();
         let transfer =
             cluster.transfers.values().rev().find(|it| it.has(&id) && Some(it.stamp()) == volume.copied_at);
@@ -331,6 +334,10 @@ impl World {
             Some(TransferKind::Restore { backup }) => {
                 replaced.insert(former, volume.stamp());
                 backups.get(backup).and_then(|backup| backup.volumes.get(&id)).copied()
+            }
+            Some(TransferKind::Import) => {
+                replaced.insert(former, volume.stamp());
+                volume.stamp().and_then(|stamp| uploads.get(&stamp)).copied()
             }
             _ => None,
         };
