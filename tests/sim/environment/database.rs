@@ -192,7 +192,7 @@ impl World {
                 let mut volumes = group_of(cluster, &id);
                 let saved = &self.volumes.backups.get(&backup)?.volumes;
                 volumes.retain(|name, _| saved.contains_key(&VolumeId::new(&id.project, name)));
-                let is_verification = self.dice.percent(20);
+                let is_verification = self.dice.percent(20) && !volumes.is_empty();
                 let kind = if is_verification {
                     TransferKind::Verify { backup }
                 } else {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use mill_consensus::Payload;
 use mill_fsm::command::NewAlloc;
 use mill_fsm::{Alloc, Cluster, Command, Runnable, StepState, Target};
-use mill_model::spec::{Update, UpdateOrder};
+use mill_model::spec::{Place, Update, UpdateOrder};
 use mill_model::{AllocId, Failure, Phase, Workload};
 
 use super::{SimResult, World, broken};
@@ -216,10 +216,14 @@ impl World {
         let update = wanted.and_then(|target| update_of(cluster, target));
         let (Some(update), Some(to), Some(from)) = (update, step.to, step.from) else { return None };
         match order_now(cluster, loss.workload)? {
-            UpdateOrder::StartFirst => self.start_first(loss, to, from),
-            UpdateOrder::StopFirst if rolling => {
-                stop_first(loss, update, to).or_else(|| self.without_image(loss, to))
+            // No replica was healthy when the step began, so a started one is as good as a healthy one.
+            UpdateOrder::StartFirst if rolling && step.ignores_health => None,
+            UpdateOrder::StartFirst => {
+                let limit = wanted.and_then(|target| loss.replicas_max(target));
+                self.start_first(loss, within(to, limit), within(from, limit))
             }
+            UpdateOrder::StopFirst if rolling => stop_first(loss, update, within(to, loss.replicas_max(to)))
+                .or_else(|| self.without_image(loss, to)),
             UpdateOrder::StopFirst => None,
         }
     }
@@ -269,6 +273,20 @@ impl Loss<'_> {
         let there: Vec<_> =
             self.cluster.allocs_of(self.workload).filter(|alloc| alloc.is_wanted() && of(alloc)).collect();
         (there.len(), there.iter().filter(|alloc| !self.stopped.contains(&alloc.id)).count())
+    }
+
+    /// Returns the number of replicas that a version's limit per node allows on the nodes that run the service now.
+    fn replicas_max(&self, target: Target) -> Option<u32> {
+        let place = self.cluster.runnables.get(&target.version.hash)?.place();
+        let running =
+            self.cluster.allocs_of(self.workload).filter(|it| it.is_live() && it.status.phase != Phase::Lost);
+        let nodes: BTreeSet<_> = running.map(|alloc| alloc.node).collect();
+        let per_node = place.iter().find_map(|rule| match rule {
+            Place::MaxPerNode { replicas } => Some(*replicas),
+            Place::ApartFrom { service } if *service == self.workload.name => Some(1),
+            _ => None,
+        })?;
+        Some(per_node * u32::try_from(nodes.len()).ok()?)
     }
 
     fn healthy(&self, of: impl Fn(&Alloc) -> bool) -> (usize, usize) {
@@ -329,6 +347,10 @@ fn update_of(cluster: &Cluster, target: Target) -> Option<&Update> {
         Runnable::Service(spec) => Some(&spec.update),
         Runnable::Task(_) => None,
     }
+}
+
+fn within(target: Target, limit: Option<u32>) -> Target {
+    Target { replicas: target.replicas.min(limit.unwrap_or(u32::MAX)), ..target }
 }
 
 fn count(number: u32) -> usize {
