@@ -12,7 +12,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use mill_drivers_storage::store::LeftOutList;
 use mill_drivers_storage::tree::{
-    Attributes, ChangeTimes, Entry, Kind, LeftOutFile, LeftOutFiles, OpenEntry, Walk,
+    Attributes, ChangeTimes, Entry, Kind, LeftOutFile, LeftOutFiles, OpenEntry, Version, Walk,
 };
 use rustic_core::jiff::Timestamp;
 use rustic_core::repofile::{Metadata, Node, NodeType};
@@ -126,7 +126,7 @@ impl Source {
     }
 
     fn convert_left_out(&self, file: LeftOutFile) -> io::Result<ReadSourceEntry<Content>> {
-        let node = node(&file.entry, None, file.change_time())?;
+        let node = node(&file.entry, None, mix_in_inode(file.version()))?;
         let path = self.name.join(&file.entry.path);
         let open = Some(self.content(&path, Data::LeftOut(Box::new(file)), 0..node.meta.size));
         Ok(ReadSourceEntry { path, node, open })
@@ -143,9 +143,11 @@ impl Source {
         times: Option<&mut ChangeTimes>,
     ) -> io::Result<Vec<ReadSourceEntry<Content>>> {
         let original = times.and_then(|times| times.of(found.entry.path.strip_prefix(&self.name).ok()?));
-        let changed = original.unwrap_or((found.metadata.ctime(), found.metadata.ctime_nsec()));
-        let changed = self.taken_at.map_or(changed, |at| recorded_change_time(changed, at));
-        let node = node(&found.entry, Some(&found.metadata), changed)?;
+        let own = (found.metadata.ino(), found.metadata.ctime(), found.metadata.ctime_nsec());
+        let (inode, seconds, nanoseconds) = original.unwrap_or(own);
+        let changed = (seconds, nanoseconds);
+        let (seconds, nanoseconds) = self.taken_at.map_or(changed, |at| recorded_change_time(changed, at));
+        let node = node(&found.entry, Some(&found.metadata), mix_in_inode((inode, seconds, nanoseconds)))?;
         let path = found.entry.path;
         let Some(file) = found.file.map(Arc::new) else {
             return Ok(vec![ReadSourceEntry { path, node, open: None }]);
@@ -182,6 +184,16 @@ fn recorded_change_time(changed: (i64, i64), taken_at: mill_model::Timestamp) ->
     let seconds = milliseconds / 1000;
     // The kernel's clock for files lags by up to a tick, which may cross into the previous second.
     if changed.0 < seconds - 1 { changed } else { (seconds, milliseconds % 1000 * 1_000_000 + 1) }
+}
+
+/// Returns a change time whose nanoseconds also depend on the inode. Renaming a directory changes no time of the files below it, so
+/// another file with the same size and times can come to a path.
+///
+/// A node's own field for the inode can't do that: it identifies the hard links of the copy, and `rustic_core` 0.13 ignores it. No
+/// restore sets a change time.
+fn mix_in_inode((inode, seconds, nanoseconds): Version) -> (i64, i64) {
+    const SECOND: i64 = 1_000_000_000;
+    (seconds, (nanoseconds + inode.cast_signed().rem_euclid(SECOND)) % SECOND)
 }
 
 /// Leaves out what differs between two copies of a tree and isn't needed, so that unchanged directories aren't saved again.

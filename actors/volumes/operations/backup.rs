@@ -175,6 +175,8 @@ impl Backup {
         }
         let history = History::new(cluster, &self.snapshots);
         let parent = history.latest(id).filter(|it| history.is_own(it))?;
+        // A backup from before version 0.5 has no record. Its change times lack the inodes, so all files are read again.
+        parent.volume()?.record.as_ref()?;
         Some(Timestamp(parent.at.0.saturating_sub(UNSAVED_MILLIS)))
     }
 

@@ -104,3 +104,34 @@ fn list_without_its_end_fails_the_backup() {
     fs::write(copy.list(), &list[..list.len() - size_of::<usize>()]).unwrap();
     assert!(copy.save(&scene, None).is_err());
 }
+
+#[test]
+fn files_with_equal_sizes_and_times_are_read_again_after_their_directories_are_swapped() {
+    let (scene, _store) = Scene::in_directory();
+    let path = |name: &str| scene.volume.path().join(name);
+    for name in ["blue", "green"] {
+        fs::create_dir(path(name)).unwrap();
+    }
+    // Both writes must fall into one tick of the kernel's clock.
+    let mut attempts = (0..10_000).map(|_| {
+        [("blue/file", "AAAA"), ("green/file", "BBBB")].map(|(name, content)| {
+            fs::remove_file(path(name)).unwrap_or_default();
+            fs::write(path(name), content).unwrap();
+            path(name)
+        })
+    });
+    let times =
+        |file: &PathBuf| fs::metadata(file).map(|it| (it.modified().unwrap(), it.ctime_nsec())).unwrap();
+    assert!(attempts.any(|[blue, green]| times(&blue) == times(&green)));
+
+    let in_place = |parent: &Snapshot| scene.save(Some(parent));
+    let left_out = |parent: &Snapshot| PartialCopy::of(&scene, |_| {}).save(&scene, Some(parent)).unwrap();
+    let copied = |parent: &Snapshot| scene.save_copy(Some(parent));
+    for save in [&in_place as &dyn Fn(&Snapshot) -> Snapshot, &left_out, &copied] {
+        let parent = scene.save(None);
+        for (from, to) in [("blue", "old"), ("green", "blue"), ("old", "green")] {
+            fs::rename(path(from), path(to)).unwrap();
+        }
+        scene.assert_restores(&save(&parent));
+    }
+}

@@ -148,6 +148,20 @@ impl Scene {
         self.save_all(vec![self.source(parent)]).unwrap().snapshots.remove(0)
     }
 
+    /// Saves a fresh copy of the volume.
+    fn save_copy(&self, parent: Option<&Snapshot>) -> Snapshot {
+        let [copy, times] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let mut original = Original::at(self.volume.path()).unwrap();
+        let mut target = TreeCopy::new(copy.path(), None).unwrap();
+        original.begin_pass(Timestamp(u64::MAX), false).unwrap();
+        while !target.apply(&original.next_batch().unwrap().changes).unwrap().ends_pass {}
+        let times = times.path().join("times");
+        original.write_change_times(&times).unwrap();
+        let source =
+            SaveSource { directory: copy.path().into(), change_times: Some(times), ..self.source(parent) };
+        self.save_all(vec![source]).unwrap().snapshots.remove(0)
+    }
+
     fn forget(&self, snapshot: &Snapshot) -> Result<(), StoreError> {
         self.run(StoreTask::Forget { ids: vec![snapshot.id.clone()] }).map(drop)
     }
@@ -316,20 +330,8 @@ fn fresh_copy_of_an_unchanged_tree_is_neither_read_nor_fetched_nor_sent() {
     for name in ["same", "sub"] {
         Command::new("rm").arg("-r").arg(scene.volume.path().join(name)).status().unwrap();
     }
-    let save_copy = |scene: &Scene, parent: Option<&Snapshot>| {
-        let [copy, times] = [(); 2].map(|()| tempfile::tempdir().unwrap());
-        let mut original = Original::at(scene.volume.path()).unwrap();
-        let mut target = TreeCopy::new(copy.path(), None).unwrap();
-        original.begin_pass(Timestamp(u64::MAX), false).unwrap();
-        while !target.apply(&original.next_batch().unwrap().changes).unwrap().ends_pass {}
-        let times = times.path().join("times");
-        original.write_change_times(&times).unwrap();
-        let source =
-            SaveSource { directory: copy.path().into(), change_times: Some(times), ..scene.source(parent) };
-        scene.save_all(vec![source]).unwrap().snapshots.remove(0)
-    };
-    let first = save_copy(&scene, None);
-    let requests = scene.requests(|scene| drop(save_copy(scene, Some(&first))));
+    let first = scene.save_copy(None);
+    let requests = scene.requests(|scene| drop(scene.save_copy(Some(&first))));
     assert!(requests.iter().all(|request| !request.contains("data/")), "{requests:?}");
     assert_eq!(scene.progress.load(Ordering::Relaxed), 0);
 
@@ -338,7 +340,7 @@ fn fresh_copy_of_an_unchanged_tree_is_neither_read_nor_fetched_nor_sent() {
     let modified = file.metadata().unwrap().modified().unwrap();
     file.write_all_at(b"8", 0).unwrap();
     file.set_modified(modified).unwrap();
-    let changed = save_copy(&scene, Some(&first));
+    let changed = scene.save_copy(Some(&first));
     let requests = scene.requests(|scene| scene.assert_restores(&changed));
     assert!(requests.len() < 40, "small files share requests: {requests:?}");
 }

@@ -1,6 +1,6 @@
-//! Passes the change times of a tree's files on to the backup of its copy.
+//! Passes the inodes and change times of a tree's files on to the backup of its copy.
 //!
-//! A backup skips the files whose change time is the same as last time. Those of a fresh copy never are.
+//! A backup skips the files for which both are the same as last time. Those of a fresh copy never are.
 //!
 //! The file has one record per line, in the order of a walk. It lasts for one backup, so its format can change.
 
@@ -9,18 +9,14 @@ use std::io::{self, BufRead as _, BufReader, BufWriter, Write as _};
 use std::iter::Peekable;
 use std::path::{Path, PathBuf};
 
-/// Seconds since 1970, and nanoseconds.
-type ChangeTime = (i64, i64);
+use super::Version;
 
-type Records = Box<dyn Iterator<Item = (PathBuf, ChangeTime)> + Send>;
+type Records = Box<dyn Iterator<Item = (PathBuf, Version)> + Send>;
 
 pub struct ChangeTimes(Peekable<Records>);
 
 impl ChangeTimes {
-    pub(super) fn write<'a>(
-        file: &Path,
-        times: impl Iterator<Item = (&'a Path, ChangeTime)>,
-    ) -> io::Result<()> {
+    pub(super) fn write<'a>(file: &Path, times: impl Iterator<Item = (&'a Path, Version)>) -> io::Result<()> {
         let mut output = BufWriter::new(File::create(file)?);
         // A file without a record is read again, so those whose names aren't UTF-8 can be left out.
         for record in times.filter(|(path, _)| path.to_str().is_some()) {
@@ -37,8 +33,8 @@ impl ChangeTimes {
     }
 
     /// Paths must be asked for in the order of a walk.
-    pub fn of(&mut self, path: &Path) -> Option<ChangeTime> {
+    pub fn of(&mut self, path: &Path) -> Option<Version> {
         while self.0.next_if(|(earlier, _)| earlier.as_path() < path).is_some() {}
-        self.0.next_if(|(next, _)| next == path).map(|(_, time)| time)
+        self.0.next_if(|(next, _)| next == path).map(|(_, version)| version)
     }
 }

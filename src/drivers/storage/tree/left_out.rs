@@ -20,7 +20,7 @@ use super::sync::wire;
 use super::{Entry, open, path_of};
 
 /// An inode, and its change time in seconds and nanoseconds.
-pub(super) type Version = (u64, i64, i64);
+pub type Version = (u64, i64, i64);
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct Record {
@@ -105,9 +105,8 @@ impl Iterator for LeftOutFiles {
 }
 
 impl LeftOutFile {
-    /// Returns seconds since 1970, and nanoseconds.
-    pub const fn change_time(&self) -> (i64, i64) {
-        (self.version.1, self.version.2)
+    pub const fn version(&self) -> Version {
+        self.version
     }
 
     fn open(&self) -> io::Result<File> {

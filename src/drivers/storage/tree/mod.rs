@@ -12,4 +12,4 @@ pub use mill_local::tree::linux::{open, path_of};
 pub use mill_local::tree::{Attributes, Entry, Kind, OpenEntry, Ownership, TreeWriter, Walk, archive, at};
 
 pub use change_times::ChangeTimes;
-pub use left_out::{LeftOutFile, LeftOutFiles};
+pub use left_out::{LeftOutFile, LeftOutFiles, Version};

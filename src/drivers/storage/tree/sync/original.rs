@@ -19,8 +19,7 @@ use sha2::{Digest as _, Sha256};
 
 use self::clones::Clones;
 use super::{Batch, Progress, TreeCopy, wire};
-use crate::tree::left_out::Version;
-use crate::tree::{ChangeTimes, Entry, Kind, LeftOutFiles, OpenEntry, Walk, at};
+use crate::tree::{ChangeTimes, Entry, Kind, LeftOutFiles, OpenEntry, Version, Walk, at};
 
 const BLOCK: u64 = TREE_SYNC_BLOCK_BYTES as u64;
 
@@ -178,8 +177,8 @@ impl Original {
     /// still dirty wouldn't.
     pub fn write_change_times(&self, file: &Path) -> io::Result<()> {
         let times = self.known.iter().filter_map(|entry| {
-            let (_, seconds, nanoseconds) = entry.version?;
-            (seconds < self.synced).then_some((entry.path.as_path(), (seconds, nanoseconds)))
+            let version @ (_, seconds, _) = entry.version?;
+            (seconds < self.synced).then_some((entry.path.as_path(), version))
         });
         ChangeTimes::write(file, times)
     }
