@@ -12,7 +12,8 @@ use std::fs::{File, Metadata};
 use std::io;
 use std::path::{Component, Path, PathBuf};
 
-use mill_model::limits::VOLUME_COPY_DEPTH_MAX;
+use mill_model::limits::{VOLUME_COPY_DEPTH_MAX, VOLUME_REASON_CHARS_MAX};
+use mill_model::text::cut;
 
 #[cfg(target_os = "linux")]
 pub use linux::{TreeWriter, Walk, local_destination, local_source};
@@ -94,12 +95,14 @@ pub trait EntryWriter {
     fn finish(&mut self) -> io::Result<()>;
 }
 
-/// Names the entry in an error.
+/// Names the entry in an error. A long path is cut, so that the cause fits into the reason of a failed transfer or backup.
 pub fn at(path: &Path) -> impl FnOnce(io::Error) -> io::Error {
     move |error| match path.as_os_str().is_empty() {
         true => error,
         false => {
-            io::Error::new(error.kind(), format!("{}: {error}", path.display().to_string().escape_debug()))
+            let path =
+                cut(path.display().to_string().escape_debug().to_string(), VOLUME_REASON_CHARS_MAX / 2);
+            io::Error::new(error.kind(), format!("{path}: {error}"))
         }
     }
 }

@@ -32,6 +32,9 @@ const ATTRIBUTES: [&[u8]; 3] = [b"user.", b"security.capability", b"system.posix
 /// Longest list or value of extended attributes (xattr(7)).
 const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
 
+/// Longest path that a system call takes, with its terminating zero (`PATH_MAX`).
+const PATH_BYTES_MAX: usize = 4096;
+
 /// Copies the entries of `from` into the directory `to`. Fails as soon as the copy isn't wanted any more.
 pub fn copy(from: &File, to: &File, is_wanted: &dyn Fn() -> bool) -> io::Result<()> {
     let check = || if is_wanted() { Ok(()) } else { Err(io::Error::from(Errno::CANCELED)) };
@@ -101,11 +104,30 @@ pub fn names(directory: &File) -> io::Result<impl Iterator<Item = io::Result<OsS
         .filter(|name: &io::Result<OsString>| !name.as_ref().is_ok_and(|name| name == "." || name == "..")))
 }
 
-/// Opens a path below a directory, through no link.
+/// Opens a path below a directory, through no link. The path may be longer than the kernel's limit, as those of a [`Walk`] can be.
 pub fn open(directory: &File, path: impl AsRef<Path>, flags: OFlags) -> io::Result<File> {
+    let mut names = path.as_ref().iter();
+    let mut parent = None;
+    while names.as_path().as_os_str().len() >= PATH_BYTES_MAX
+        && let Some(name) = names.next()
+    {
+        let next = open_short(
+            parent.as_ref().unwrap_or(directory),
+            name.as_ref(),
+            OFlags::PATH | OFlags::DIRECTORY,
+        )?;
+        parent = Some(next);
+    }
+    match &parent {
+        Some(parent) => open_short(parent, names.as_path(), flags),
+        None => open_short(directory, path.as_ref(), flags),
+    }
+}
+
+fn open_short(directory: &File, path: &Path, flags: OFlags) -> io::Result<File> {
     let mode = if flags.contains(OFlags::CREATE) { Mode::RUSR | Mode::WUSR } else { Mode::empty() };
     let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
-    let path = Some(path.as_ref()).filter(|path| !path.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let path = Some(path).filter(|path| !path.as_os_str().is_empty()).unwrap_or(Path::new("."));
     Ok(rustix::fs::openat2(directory, path, flags | OFlags::CLOEXEC, mode, resolve)?.into())
 }
 

@@ -200,3 +200,29 @@ fn cancellation_stops_within_the_hole_of_a_sparse_file() {
             .unwrap_err();
     assert!(error.to_string().contains("cancelled"), "{error}");
 }
+
+#[test]
+fn paths_beyond_the_limit_of_the_kernel_are_copied_updated_and_removed() {
+    let [from, to] = directories();
+    let name = "n".repeat(240);
+    let mut deepest = File::open(&from).unwrap();
+    for _ in 0..20 {
+        rustix::fs::mkdirat(&deepest, name.as_str(), Mode::RWXU).unwrap();
+        deepest = open(&deepest, &name, OFlags::DIRECTORY).unwrap();
+    }
+    fs::write(path_of(&deepest).join("file"), "rows").unwrap();
+    fs::hard_link(path_of(&deepest).join("file"), from.path().join("same")).unwrap();
+
+    copy(&File::open(&from).unwrap(), &File::open(&to).unwrap(), &|| true).unwrap();
+    assert!(listing(&to)[1..] == listing(&from)[1..]);
+
+    let (file, _) = listing(&to).remove(21);
+    let mut writer = TreeWriter::new(File::open(&to).unwrap(), Ownership::Exact);
+    writer.update(&file).unwrap();
+    writer.remove(&file.path).unwrap();
+    let error = writer.update(&file).unwrap_err().to_string();
+    assert!(
+        error.len() < mill_model::limits::VOLUME_REASON_CHARS_MAX && error.contains("No such file"),
+        "{error}"
+    );
+}
