@@ -116,6 +116,14 @@ async fn save(node: &MemberContext, cluster: &Arc<Cluster>, at: Timestamp) -> Re
     let mut all = listed.snapshots.clone();
     all.push(snapshot.clone());
     store.forget(History::new(cluster, &all).expired_states()).await;
+    // The state is saved nevertheless, because an admin may still know the earlier passphrase.
+    if saved.has_other_passphrase {
+        return Err(StoreError::failed(format_args!(
+            "the store's passphrase has changed, and only the earlier one opens the saved state. Run \
+             `mill backup store set {}` with the new passphrase",
+            store.access.location
+        )));
+    }
 
     // A damaged file may be a backup that needs a secret.
     let grace = prune_grace(cluster, &node.published.down_nodes(&node.timings), at, &node.timings);

@@ -8,7 +8,7 @@ use mill_drivers_storage::store::{
     Damage, StoreAccess, StoreAnswer, StoreError, StoreRequest, StoreTask, WorkerInput,
 };
 use pariter::IteratorExt as _;
-use rustic_core::repofile::{KeyId, RepoFile};
+use rustic_core::repofile::RepoFile;
 use rustic_core::{
     ConfigOptions, Credentials, FileType, Id, KeyOptions, OpenStatus, ReadBackend as _, Repository,
     RepositoryBackends, RepositoryOptions, RusticError, RusticResult,
@@ -59,10 +59,17 @@ pub(crate) fn run(
         StoreTask::List => snapshots::list(&open()?).map_err(explain)?,
         StoreTask::Save { series, at, written_by, sources } => {
             let store = open()?;
-            if !has_key_file(&backend)? {
+            let key_files = key_files(&backend)?;
+            if key_files.is_empty() {
                 return Err(StoreError::NoKeyFile);
             }
-            save::run(&store, &snapshots::Label { series, at, written_by }, &sources).map_err(explain)?
+            let label = snapshots::Label { series, at, written_by };
+            return Ok(StoreAnswer {
+                snapshots: save::run(&store, &label, &sources).map_err(explain)?,
+                has_other_passphrase: access.key_file.as_ref().is_some_and(|id| !key_files.contains(id)),
+                damage: backend.damage(),
+                ..StoreAnswer::default()
+            });
         }
         StoreTask::Forget { ids } => snapshots::forget(&open()?, &ids).map(|()| vec![])?,
         StoreTask::Restore { id, directory, size } => {
@@ -174,7 +181,8 @@ fn open_with_passphrase(
     let credentials = Credentials::password(passphrase);
     let config = read_config(backend, access);
     let is_new = may_create && matches!(config, Err(StoreError::Missing { .. }));
-    let has_key_file = has_key_file(backend)?;
+    let has_key_file = !key_files(backend)?.is_empty();
+    let mut added_key = None;
     let store = if is_new {
         if has_key_file {
             return Err(StoreError::failed(
@@ -193,14 +201,15 @@ fn open_with_passphrase(
         let config = config?;
         let store = master_key(access).and_then(|key| Store::open(backend, &key, config));
         let store = store.map_err(|_| StoreError::NoKeyFile)?;
-        store.repository.add_key(passphrase, &KeyOptions::default()).map_err(explain)?;
+        added_key = Some(store.repository.add_key(passphrase, &KeyOptions::default()).map_err(explain)?);
         store
     };
     if may_create {
         store.repair_config().map_err(explain)?;
     }
     let key = serde_json::to_string(&store.repository.key()).map_err(StoreError::failed)?;
-    Ok(StoreAnswer { key, is_new, ..StoreAnswer::default() })
+    let key_file = added_key.or(*store.repository.key_id()).map(|id| id.to_hex().as_str().to_owned());
+    Ok(StoreAnswer { key, key_file, is_new, ..StoreAnswer::default() })
 }
 
 fn read_config(backend: &Backend, access: &StoreAccess) -> Result<Bytes, StoreError> {
@@ -217,9 +226,10 @@ fn read(backend: &Backend, name: &str) -> Result<Option<Bytes>, StoreError> {
     unless_gone(backend.files.read(name, None)).map_err(StoreError::failed)
 }
 
-fn has_key_file(backend: &Arc<Backend>) -> Result<bool, StoreError> {
-    let first = closed(backend).and_then(|closed| Ok(closed.list::<KeyId>()?.next()));
-    Ok(first.map_err(|error| explain(&error, &backend.watch))?.is_some())
+/// Lists the ids of the intact key files.
+fn key_files(backend: &Backend) -> Result<Vec<String>, StoreError> {
+    let ids = backend.list(FileType::Key).map_err(|error| explain(&error, &backend.watch))?;
+    Ok(ids.iter().map(|id| id.to_hex().as_str().to_owned()).collect())
 }
 
 fn master_key(access: &StoreAccess) -> Result<Credentials, StoreError> {

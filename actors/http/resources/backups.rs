@@ -271,7 +271,9 @@ async fn set(Call { server, caller, cluster, .. }: Call, request: StoreRequest) 
     };
     let state_key =
         off_thread(move || StateKey::new(&passphrase)).await.flatten().map_err(|error| crashed(&error))?;
-    (access.key, access.state_key) = (opened.key, Some(state_key));
+    access.key = opened.key;
+    access.key_file = opened.key_file;
+    access.state_key = Some(state_key);
     let json = SecretBox::new(serde_json::to_vec(&access).map_err(|error| crashed(&error))?);
     let store = successor(&cluster, &access.location, server.now());
     let command = || {

@@ -82,7 +82,7 @@ impl SecretSource<'_> {
 }
 
 /// Asks for a line that isn't shown while it is typed.
-fn typed(ui: &mut Ui<'_>, what: &str) -> Result<String, CliError> {
+pub(crate) fn typed(ui: &mut Ui<'_>, what: &str) -> Result<String, CliError> {
     let mut name = what.chars();
     let first = name.next().map(|first| first.to_ascii_uppercase());
     let question: String = first.into_iter().chain(name).collect();

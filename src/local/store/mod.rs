@@ -56,6 +56,9 @@ pub struct StoreAccess {
     pub s3: Option<S3Login>,
     /// The key with which the cluster's state is encrypted besides.
     pub state_key: Option<crate::backup_file::StateKey>,
+    /// The id of the repository's key file that has the same passphrase as `state_key`. `None` if a version before 0.5 has set the store.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key_file: Option<String>,
     /// True if no file of the store may be changed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_read_only: bool,
@@ -138,6 +141,12 @@ pub struct StoreAnswer {
     /// Those that were listed or saved.
     pub snapshots: Vec<Snapshot>,
     pub key: String,
+    /// The id of the key file that the passphrase opens.
+    #[serde(default)]
+    pub key_file: Option<String>,
+    /// True if the request's key file is gone, and the repository has others.
+    #[serde(default)]
+    pub has_other_passphrase: bool,
     /// True if the repository was created.
     pub is_new: bool,
     /// The missing and damaged files that the task has met.

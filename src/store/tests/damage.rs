@@ -132,6 +132,21 @@ fn config_has_a_copy_and_no_backup_is_saved_without_a_key_file() {
     restic(store.path(), &["check"]);
 }
 
+#[test]
+fn backup_notices_that_the_passphrase_was_changed() {
+    let (mut scene, store) = Scene::in_directory();
+    let is_changed = |scene: &Scene| scene.save_all(vec![scene.source(None)]).unwrap().has_other_passphrase;
+    assert!(!is_changed(&scene));
+
+    let new = scene.cache.path().join("passphrase");
+    fs::write(&new, "battery").unwrap();
+    restic(store.path(), &["key", "passwd", "--new-password-file", new.to_str().unwrap()]);
+    assert!(is_changed(&scene));
+
+    scene.access.key_file = scene.open("battery").unwrap().key_file;
+    assert!(scene.access.key_file.is_some() && !is_changed(&scene));
+}
+
 /// The backup relies on the packs of a forgotten snapshot. The prunes have no grace, as if they were days apart.
 #[test]
 fn backup_restores_whenever_prunes_overlap_it() {

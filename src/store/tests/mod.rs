@@ -61,7 +61,9 @@ impl Scene {
             progress: Arc::default(),
         };
         assert!(matches!(scene.run(StoreTask::List), Err(StoreError::Missing { .. })));
-        scene.access.key = scene.open(PASSPHRASE).unwrap().key;
+        let opened = scene.open(PASSPHRASE).unwrap();
+        scene.access.key = opened.key;
+        scene.access.key_file = opened.key_file;
         let (root, mut random) = (scene.volume.path(), SplitMix64(1));
         fs::create_dir(root.join("sub")).unwrap();
         let tool = root.join(OsStr::from_bytes(b"sub/to\xff\"ol\n"));

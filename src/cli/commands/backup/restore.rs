@@ -97,7 +97,7 @@ pub(super) async fn run(ui: &mut Ui<'_>, api: &Api, args: &RestoreArgs) -> Resul
     };
     let (backup, as_of) = match (&access, &args.file) {
         (Some(access), _) => {
-            let state = store::read_state(access, args.from.as_deref(), &passphrase).await?;
+            let state = store::read_state(ui, access, args.from.as_deref(), &passphrase).await?;
             (decode(&state.content)?, state.as_of)
         }
         (None, file) => (read(file.as_deref().unwrap_or(Path::new("")), &passphrase)?, None),

@@ -9,7 +9,7 @@ use clap::{Args, Subcommand};
 use mill_api::Api;
 use mill_api::backups::{REMOVE_STORE, S3Key, SET_STORE, STORE, Store, StoreRequest};
 use mill_api::secrets::Value;
-use mill_local::backup_file::StateKey;
+use mill_local::backup_file::{BackupFileError, StateKey};
 use mill_local::store::{
     self, CLIENT_RETRY_TIME, Location, S3Login, StoreAccess, StoreError, StoreTask, StoreWorkers, Stores as _,
 };
@@ -22,7 +22,7 @@ use super::{BYTES_MAX, passphrase, schedule, unopened};
 use crate::connection::ConnectionArgs;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::ui::secret_input::SecretSource;
+use crate::ui::secret_input::{self, SecretSource};
 use crate::ui::{Terminal, Ui, age};
 
 /// Configure where backups of volumes and cluster state are stored
@@ -207,6 +207,7 @@ pub(super) struct SavedState {
 
 /// Reads the state that is named, or the newest if that is beyond doubt.
 pub(super) async fn read_state(
+    ui: &mut Ui<'_>,
     access: &StoreAccess,
     named: Option<&str>,
     passphrase: &SecretBox<String>,
@@ -238,8 +239,30 @@ pub(super) async fn read_state(
         }
     })?;
     Ok(SavedState {
-        content: StateKey::read(path, passphrase, BYTES_MAX).map_err(|error| unopened(&error))?,
+        content: decrypt_state(ui, path, passphrase)?,
         as_of: newest.get(chosen.series.as_str()).filter(|newest| newest.id != chosen.id).map(|_| chosen.at),
+    })
+}
+
+/// A state has the passphrase with which its store was set. restic may have changed the repository's since.
+fn decrypt_state(
+    ui: &mut Ui<'_>,
+    directory: &Path,
+    passphrase: &SecretBox<String>,
+) -> Result<SecretBox<Vec<u8>>, CliError> {
+    const CAUSE: &str = "the passphrase opens the store, but this state was saved with an earlier one";
+
+    let mut content = StateKey::read(directory, passphrase, BYTES_MAX);
+    if matches!(content, Err(BackupFileError::Passphrase { .. })) && ui.asks.is_some() {
+        ui.say(CAUSE)?;
+        let earlier = SecretBox::new(secret_input::typed(ui, "earlier passphrase")?);
+        content = StateKey::read(directory, &earlier, BYTES_MAX);
+    }
+    content.map_err(|error| match error {
+        BackupFileError::Passphrase { .. } => CliError::new(Exit::Failed, "the cluster's state can't be opened")
+            .because(CAUSE)
+            .hint("run the command on a terminal, and enter the passphrase of the last `mill backup store set` when it asks for the earlier one"),
+        error => unopened(&error),
     })
 }
 
