@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
+use std::{fs, io};
 
 use mill_api::recovery::Backup;
 use mill_api::secrets::Value;
@@ -10,14 +11,16 @@ use mill_control::backups::History;
 use mill_drivers_pki::certificates::ClusterKeys;
 use mill_drivers_pki::seal::Seal;
 use mill_drivers_storage::store::{
-    JOB_RETRY_TIME, SaveSource, StoreAccess, StoreAnswer, StoreError, StoreRequest, StoreTask, Stores,
+    JOB_RETRY_TIME, Location, SaveSource, StoreAccess, StoreAnswer, StoreError, StoreRequest, StoreTask,
+    Stores,
 };
 use mill_drivers_system::error_chain;
+use mill_drivers_system::files::off_thread;
 use mill_fsm::backup::BackupStore;
 use mill_fsm::level::RESTORED_MACHINES;
 use mill_fsm::{Cluster, DataRefusal};
 use mill_model::backup::StatePosition;
-use mill_model::{NodeName, SecretBox, Timestamp};
+use mill_model::{NodeName, SecretBox, Timestamp, VolumeId};
 use tokio::time::timeout;
 use tracing::warn;
 
@@ -107,6 +110,24 @@ impl OpenStore {
             Err(error) => warn!(%error, "expired backups can't be removed"),
         }
     }
+}
+
+/// Refuses new data for a project directory that contains the backup store, which would lose all later backups. It must run on
+/// the directory's node, and before the transfer commits.
+pub async fn check_replaceable(cluster: &Cluster, id: &VolumeId) -> io::Result<()> {
+    let directory = cluster.volumes.get(id).and_then(|volume| volume.directory.clone());
+    let store = location(cluster).and_then(|location| location.parse().ok());
+    let (Some(directory), Some(Location::Directory(store))) = (directory, store) else { return Ok(()) };
+
+    let id = id.clone();
+    let check = move || match (fs::canonicalize(&directory), fs::canonicalize(&store)) {
+        (Ok(outer), Ok(inner)) if inner.starts_with(&outer) => Err(io::Error::other(format!(
+            "replacing the files of {id} would delete backups, because {directory} contains the backup store. Move the store \
+             and run `mill backup store set LOCATION`, or restore the other volumes with `--only`"
+        ))),
+        _ => Ok(()),
+    };
+    off_thread(check).await.flatten()
 }
 
 /// Returns true if the cluster writes backups, and hasn't recorded the present term.

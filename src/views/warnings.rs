@@ -97,6 +97,7 @@ pub fn of_cluster(view: &View<'_>, now: Timestamp) -> Vec<Warning> {
             Trouble::State => Warning::new(Alarm::StoreBackup, &"cluster", detail),
             Trouble::Images => Warning::new(Alarm::StoreBackup, &"images", detail),
             Trouble::Damage => Warning::new(Alarm::Store, &"files", detail),
+            Trouble::Location => Warning::new(Alarm::Store, &"location", detail),
             Trouble::Prune => Warning::new(Alarm::Store, &"prune", detail),
             Trouble::Verification(Some(id)) => {
                 Warning::new(Alarm::Verification, &id, detail).in_project(&id.project)

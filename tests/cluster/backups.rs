@@ -302,3 +302,31 @@ fn long_pause_is_reported_with_a_command_that_gives_the_volume_a_size() {
         assert!(!status.contains("paused its containers"), "{moved}{status}");
     });
 }
+
+#[test]
+fn directory_that_contains_the_store_is_a_problem_and_is_not_replaced() {
+    run_test(async || {
+        let node = only_node().await;
+        let client = Client::on_node(&node);
+        client.write("compose.yaml", &TWO_VOLUMES.replace("'data:/data'", "'data:/data', './dumps:/dumps'"));
+        client.write("dumps/rows", "saved");
+        let store = tempfile::tempdir_in(client.path("dumps")).unwrap();
+        set_store(&node.api(), &store).await;
+        for line in ["up", "backup now"] {
+            client.expect(line, Exit::Ok).await;
+        }
+        let status = client.run("status").await.text;
+        assert!(status.contains("inside the directory of notes/dir-dumps"), "{status}");
+
+        client.write("other/rows", "imported");
+        let import = format!("volume import dir-dumps {} --yes", client.path("other").display());
+        for line in ["volume restore data --yes", &import] {
+            let refusal = client.run(line).await;
+            assert!(
+                refusal.exit != Exit::Ok && refusal.text.contains("contains the backup store"),
+                "{refusal:?}"
+            );
+        }
+        client.expect("volume restore data --only --yes", Exit::Ok).await;
+    });
+}

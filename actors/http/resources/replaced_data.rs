@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
+use mill_actors::backups::store::check_replaceable;
 use mill_api::transfers::{
     ALL_REPLACED, DELETE_REPLACED, REPLACED, REVERT, ReplacedData, RevertRequest, Transfer,
 };
@@ -139,6 +140,11 @@ async fn revert(call: Call, id: VolumeId, request: RevertRequest) -> Answer<Tran
         if sources.iter().all(|it| it.volume.name != *name) {
             sources.push(copy_here(&call, &VolumeId::new(&id.project, name), *to).await?);
         }
+    }
+    for ReplacedCopy { volume, .. } in &sources {
+        check_replaceable(&server.cluster(), volume).await.map_err(|error| {
+            ApiError::new(Code::Conflict, format!("`{id}` can't be reverted")).because(error.to_string())
+        })?;
     }
     if source.reclaimable.is_some() {
         backup_secrets::restore_settings(&call, &id.project).await?;

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use axum::extract::Request;
 use axum::extract::ws::{Message, WebSocket};
 use axum::response::Response;
+use mill_actors::backups::store::check_replaceable;
 use mill_actors::raft::ProposeError;
 use mill_api::adoption::{self, MirrorPass, MirrorQuery};
 use mill_api::archives::{ArchiveTold, PROTOCOL};
@@ -115,6 +116,7 @@ async fn stage(
     source: ImportSource,
     done: &AtomicU64,
 ) -> io::Result<()> {
+    check_replaceable(&server.cluster(), id).await?;
     let copy = new_copy(&server.cluster(), transfer, id);
     let directory = server
         .backend

@@ -23,7 +23,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
 use super::{failed, store_failed};
-use crate::backups::store::OpenStore;
+use crate::backups::store::{OpenStore, check_replaceable};
 use crate::member::MemberContext;
 
 /// The resources of one attempt of a transfer.
@@ -75,6 +75,7 @@ impl Reception {
                 }
             }
             TransferOperation::Restore { volume, backup, copy } => {
+                check_replaceable(&node.cluster(), &volume).await.map_err(failed)?;
                 check_room_for_rehearsal(node, &volume).await.map_err(failed)?;
                 let directory = Some(volumes.stage(&volume, copy).await.map_err(failed)?);
                 read(node, &volume, StoreTask::Restore { id: backup, directory, size: copy.size }, counter())

@@ -15,6 +15,7 @@ pub mod verification;
 mod watch;
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::time::Duration;
 
 use mill_fsm::Cluster;
@@ -57,6 +58,8 @@ pub enum Trouble {
     State,
     Images,
     Damage,
+    /// The store is inside a project directory.
+    Location,
     Prune,
     /// Holds the volume. `None`: the state or an image.
     Verification(Option<VolumeId>),
@@ -188,6 +191,7 @@ pub fn troubles(cluster: &Cluster, now: Timestamp, timings: &Timings) -> Vec<(Tr
         all.extend(state.map(|text| (Trouble::State, text)));
         all.extend(status.saved.image_failure.clone().map(|text| (Trouble::Images, text)));
         all.extend(status.saved.damage.clone().map(|text| (Trouble::Damage, text)));
+        all.extend(enclosed_store(cluster).map(|text| (Trouble::Location, text)));
         let prune = status.pruned.failure.as_ref().map(|reason| format!("it can't be pruned: {reason}"));
         all.extend(prune.map(|text| (Trouble::Prune, text)));
         let exists = |id: &VolumeId| cluster.volumes.contains_key(id);
@@ -195,4 +199,16 @@ pub fn troubles(cluster: &Cluster, now: Timestamp, timings: &Timings) -> Vec<(Tr
         all.extend(failures.map(|it| (Trouble::Verification(it.volume.clone()), it.reason.clone())));
     }
     all
+}
+
+/// Describes a store that is inside a project directory. Only the directory's node can see through links.
+fn enclosed_store(cluster: &Cluster) -> Option<String> {
+    let store = Path::new(&cluster.backup_store.as_ref()?.location);
+    let (id, _) = cluster.volumes.iter().find(|(id, volume)| {
+        volume.directory.as_ref().is_some_and(|directory| store.starts_with(directory))
+            && cluster.directory_owner(id).is_some()
+    })?;
+    Some(format!(
+        "it is inside the directory of {id}, which can't be restored for that reason. Move the store, and run `mill backup store set LOCATION`"
+    ))
 }
