@@ -8,9 +8,12 @@ use mill_api::plan::{Warning, WarningCode};
 use mill_fsm::Cluster;
 use mill_model::limits::HISTORY_KEPT;
 use mill_model::names::VolumeName;
-use mill_model::spec::pinned_node;
+use mill_model::spec::{NodeMount, pinned_node};
+use mill_model::text::short_id;
 use mill_model::volume::is_local_copy;
-use mill_model::{ContainerSpec, NodeName, ProjectSpec, ServiceSpec, Timestamp, VolumeId, WorkloadName};
+use mill_model::{
+    ContainerSpec, NodeName, ProjectName, ProjectSpec, ServiceSpec, Timestamp, VolumeId, WorkloadName,
+};
 
 use crate::plan::Notes;
 
@@ -120,7 +123,46 @@ pub fn of(cluster: &Cluster, target: &ProjectSpec, replaceable_paths: &BTreeSet<
             }
         }
     }
+    for (name, container, place) in target.workloads() {
+        for mount in container.writable_mounts() {
+            if let Some(warning) = lost_directory(cluster, &target.name, mount, pinned_node(place)) {
+                notes.entry(name.clone()).or_default().push(warning);
+            }
+        }
+    }
     notes
+}
+
+/// Warns of a mount that gets another node's directory in the place of one that has a backup, and whose node was removed.
+fn lost_directory(
+    cluster: &Cluster,
+    project: &ProjectName,
+    mount: &NodeMount,
+    node: Option<&NodeName>,
+) -> Option<Warning> {
+    let id = VolumeId::new(project, mount.volume.as_ref()?);
+    let volume = cluster.volumes.get(&id).filter(|it| it.is_host_path() && !it.is_deleted)?;
+    let node = node?;
+    // A workload that stays pinned to the removed node waits for the restore.
+    if cluster.nodes.contains_key(&volume.node) || *node == volume.node_name {
+        return None;
+    }
+
+    let from = match &volume.backups.last {
+        Some(last) => format!(" --from {}", short_id(&last.id)),
+        // The state forgets the last backup when the store gets another location.
+        None if cluster.recovery.failures.contains_key(&id) => String::new(),
+        None => return None,
+    };
+    Some(Warning::new(
+        WarningCode::DataDetached,
+        format!(
+            "{} had its data on {}, which was removed, and gets {} of {node} instead. After the deploy, \
+             `mill volume restore {id}{from} --only` restores its backup",
+            mount.path, volume.node_name, mount.source
+        ),
+        "the backup isn't deleted; the service runs without that data until it is restored",
+    ))
 }
 
 impl Comparison<'_> {

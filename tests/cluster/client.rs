@@ -45,6 +45,11 @@ pub(super) async fn only_node() -> TestNode {
 }
 
 pub(super) async fn compose_nodes(count: usize) -> Vec<TestNode> {
+    compose_machines(count).await.form().await.machines
+}
+
+/// Returns machines that can run Compose projects, and haven't started yet.
+pub(super) async fn compose_machines(count: usize) -> TestCluster {
     let cluster = TestCluster::of(count, 1);
     // The fake runtime stamps exits with paused time, so that must carry the real date instead of the nodes' clocks alone.
     let date = cluster.machines[0].fakes.clock.now().since(Timestamp(0));
@@ -53,8 +58,7 @@ pub(super) async fn compose_nodes(count: usize) -> Vec<TestNode> {
         machine.fakes.clock.jump_back(date);
     }
     tokio::time::advance(date).await;
-
-    cluster.form().await.machines
+    cluster
 }
 
 /// A user's shell in a directory called `notes`.

@@ -4,11 +4,13 @@ use std::fs;
 
 use mill_api::backups::{REQUEST, STORE};
 use mill_api::recovery::{RestoreRequest, RestoreVolumes};
+use mill_cli::Exit;
 use mill_drivers_runtime::containers::Script;
 use tempfile::TempDir;
 use tokio::time::sleep;
 
 use super::backups::{back_up, deploy, set_store};
+use super::client::{Client, compose_machines, run_test};
 use super::machine::TestNode;
 use super::test_cluster::TestCluster;
 use super::volumes::id;
@@ -84,4 +86,54 @@ async fn rehearsal_saves_nothing_and_starts_caches_but_no_scheduled_task() {
     machine.api().call(REQUEST, &id(), &()).await.unwrap_err();
     sleep(secs(90)).await;
     assert!(index() == before && machine.cluster().spawns.len() <= tasks);
+}
+
+/// Loses the node of `client`, and restores its state and all volumes on the second machine.
+async fn recover(cluster: &mut TestCluster, client: &mut Client, store: &TempDir) {
+    let backup = cluster.machines[0].api().backup().await.unwrap();
+    cluster.machines[0].kill().await;
+    cluster.machines[1].start().await;
+    let machine = &cluster.machines[1];
+    let volumes = Some(RestoreVolumes::default());
+    let request = RestoreRequest { backup, name: None, advertise: None, volumes, rehearse: false };
+    machine.api().restore(&request).await.unwrap();
+    sleep(secs(10)).await;
+    set_store(&machine.api(), store).await;
+    until("all volumes were tried", async || {
+        let pending = machine.cluster().recovery.pending.clone();
+        if pending.is_empty() { Ok(()) } else { Err(format!("{pending:?}")) }
+    })
+    .await;
+    client.shell.node_socket = machine.socket();
+}
+
+#[test]
+fn directory_of_a_project_that_is_down_is_named_and_not_replaced_without_consent() {
+    run_test(async || {
+        let mut cluster = compose_machines(2).await;
+        cluster.machines[0].start().await;
+        cluster.machines[0].api().init(&Default::default()).await.unwrap();
+        let store = tempfile::tempdir().unwrap();
+        set_store(&cluster.machines[0].api(), &store).await;
+        let mut client = Client::on_node(&cluster.machines[0]);
+        let db = "{image: registry.test/db:v1, volumes: ['data:/data', './uploads:/uploads']}";
+        client.write("compose.yaml", &format!("services: {{db: {db}}}\nvolumes: {{data: {{}}}}"));
+        client.write("uploads/photo", "saved");
+        for line in ["up", "backup now", "down"] {
+            client.expect(line, Exit::Ok).await;
+        }
+
+        recover(&mut cluster, &mut client, &store).await;
+        fs::remove_dir_all(client.path("uploads")).unwrap();
+        let status = client.run("status").await.text;
+        assert!(status.contains("notes/dir-uploads wasn't restored"), "{status}");
+        let refusal = client.run("up").await;
+        assert_ne!(refusal.exit, Exit::Ok, "{refusal:?}");
+        let (_, rest) =
+            refusal.text.split_once("After the deploy, `mill ").unwrap_or_else(|| panic!("{refusal:?}"));
+
+        client.expect("up --yes", Exit::Ok).await;
+        client.expect(&format!("{} --yes", rest.split('`').next().unwrap()), Exit::Ok).await;
+        assert_eq!(fs::read_to_string(client.path("uploads/photo")).unwrap(), "saved");
+    });
 }

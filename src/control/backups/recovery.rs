@@ -6,7 +6,7 @@ use mill_fsm::transfer::{Transfer, TransferKind};
 use mill_fsm::{Cluster, DataCommand};
 use mill_model::backup::Snapshot;
 use mill_model::schedule::NEVER;
-use mill_model::{NodeId, Timestamp, VolumeId};
+use mill_model::{ContainerSpec, NodeId, Timestamp, VolumeId};
 
 use super::History;
 use super::schedule::needs_backup;
@@ -18,11 +18,17 @@ const CONCURRENT_RESTORES_MAX: usize = 4;
 
 /// Makes a restored cluster wait for all volumes that were on its nodes' own disks.
 pub fn begin(cluster: &mut Cluster, as_of: Option<Timestamp>) {
-    let lost = cluster.volumes.iter().filter(|(id, volume)| {
-        volume.backing().is_on_node() && needs_backup(volume) && !cluster.is_former_directory(id)
-    });
-    let pending = lost.map(|(id, _)| id.clone()).collect();
-    cluster.recovery = VolumeRecovery { pending, as_of, awaits_store: true, ..VolumeRecovery::default() };
+    let mut recovery = VolumeRecovery { as_of, awaits_store: true, ..VolumeRecovery::default() };
+    for (id, volume) in cluster.volumes.iter().filter(|(_, it)| it.backing().is_on_node() && needs_backup(it))
+    {
+        if !cluster.is_former_directory(id) {
+            recovery.pending.insert(id.clone());
+        } else if volume.backups.last.is_some() && awaits_deploy(cluster, id) {
+            let reason = "its project is down, and a directory can be restored only while it is mounted";
+            recovery.failures.insert(id.clone(), reason.to_owned());
+        }
+    }
+    cluster.recovery = recovery;
 }
 
 /// Returns the volume whose restore should begin now.
@@ -84,6 +90,14 @@ pub fn empty_cache(cluster: &Cluster, id: &VolumeId, node: NodeId, now: Timestam
     }
     let volumes = [(id.name.clone(), volume.size)].into();
     Some(new_transfer(cluster.next_transfer(now), (id.project.clone(), volumes), node, TransferKind::Import))
+}
+
+/// Returns true for a directory that a project mounted until it was taken down.
+fn awaits_deploy(cluster: &Cluster, id: &VolumeId) -> bool {
+    let users = cluster.storage_of(&id.project).users;
+    let mut mounts = users.containers().flat_map(ContainerSpec::writable_mounts);
+    cluster.projects.get(&id.project).is_none_or(|project| project.services.is_empty())
+        && mounts.any(|mount| mount.volume.as_ref() == Some(&id.name))
 }
 
 /// The data is restored even if no node can run its users now. A label or a smaller reservation may be all that they lack.
