@@ -7,9 +7,9 @@ use std::net::Ipv4Addr;
 
 use mill_fsm::backup::StorePruned;
 use mill_fsm::recovery::VolumeRecovery;
-use mill_fsm::{Admission, Cluster, Command, CommandOutput, Entry, Halt, Node, Rejected};
+use mill_fsm::{Admission, Cluster, Command, CommandOutput, DataCommand, Entry, Halt, Node, Rejected};
 use mill_model::node::NodeFacts;
-use mill_model::{AllocId, NodeId, NodeName, Role, Timestamp};
+use mill_model::{AllocId, NodeId, NodeName, Role, Term, Timestamp};
 use thiserror::Error;
 
 use crate::backups;
@@ -44,9 +44,15 @@ pub fn move_to(mut cluster: Cluster, new: Admission, now: Timestamp) -> Result<(
     let last = cluster.nodes.values().find(votes).map(|node| node.facts.clone()).ok_or(MoveError::Nothing)?;
     let others: Vec<NodeId> = cluster.nodes.keys().copied().filter(|node| *node != last.id).collect();
     let now = now.max(cluster.time);
+    // The new log may reach the term of the last epoch, which must not continue in both clusters.
+    let end_epoch =
+        cluster.epoch().map(|_| DataCommand::BeginEpoch { term: Term(0), previous_end: cluster.time });
     let mut apply = |command| -> Result<CommandOutput, MoveError> {
         Ok(cluster.apply(&Entry { now, command }.encode())??)
     };
+    if let Some(command) = end_epoch {
+        apply(command.into())?;
+    }
     for node in others {
         apply(Command::RemoveNode(node))?;
     }
@@ -165,6 +171,17 @@ mod tests {
         assert!(world.cluster.receivers.is_empty() && world.cluster.shipping.is_none());
         let refused = world.apply(CloudCommand::SetProvider(Some(provider)).into());
         assert_eq!(refused, Err(DataRefusal::Rehearsal.into()));
+    }
+
+    #[test]
+    fn original_does_not_recognize_the_positions_of_a_restored_copy() {
+        let mut world = World::new();
+        world.apply(DataCommand::BeginEpoch { term: Term(2), previous_end: Timestamp(0) }.into()).unwrap();
+        let original = world.cluster;
+        let later = Timestamp(original.time.0 + 5);
+        let (copy, _) = move_to(original.clone(), admission("spare", [10, 7, 7, 7]), later).unwrap();
+        assert!(copy.has_passed(original.position().unwrap()));
+        assert!(!original.has_passed(copy.position().unwrap()));
     }
 
     #[test]

@@ -66,6 +66,13 @@ impl Cluster {
         }
     }
 
+    /// Returns true if this state had the position in an epoch that it still remembers.
+    pub fn has_passed(&self, position: StatePosition) -> bool {
+        let mut epochs = self.epochs.recent.iter();
+        epochs.any(|epoch| epoch.began_at == position.epoch)
+            && epochs.next().is_none_or(|next| position.time <= next.previous_end)
+    }
+
     pub(crate) fn begin_epoch(&mut self, term: Term, previous_end: Timestamp) -> CommandOutput {
         let after_last = self.epoch().map(|last| Timestamp(last.began_at.0.saturating_add(1)));
         let began_at = self.time.max(after_last.unwrap_or_default());

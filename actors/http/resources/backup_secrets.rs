@@ -24,17 +24,16 @@ pub(super) async fn restore(
 ) -> Answer<Vec<BackupSecret>> {
     let Call { server, caller, .. } = call;
     let cluster = server.cluster();
-    let is_own = backup.volume().is_some_and(|saved| saved.id.project == *project)
-        && History::new(&cluster, &[]).is_related(backup);
-    if cluster.level < BACKUP_HISTORY || !is_own {
+    if cluster.level < BACKUP_HISTORY || !is_of_project(backup, project) {
         return Ok(vec![]);
     }
+    // A closed port protects the project's data, whichever cluster has saved it.
     restore_settings(call, project).await?;
 
     let is_running = cluster.projects.get(project).is_some_and(|it| !it.services.is_empty());
     let mut differing = vec![];
     let mut revived = vec![];
-    for pin in secrets_of(&cluster, backup).into_iter().filter(|pin| !is_present_value(&cluster, pin)) {
+    for pin in changed_since(&cluster, project, backup) {
         let restored =
             !is_running && pin.secret.scope.project().is_some() && cluster.secret(&pin.secret).is_none();
         differing.push(BackupSecret { secret: pin.secret.clone(), version: pin.version, restored });
@@ -71,6 +70,20 @@ pub(super) async fn restore_settings(
     let command = DataCommand::RestoreProject(project.clone()).into();
     server.propose(&caller.for_part("/settings").doing("settings"), command).await?;
     Ok(())
+}
+
+/// Lists the versions in a backup of a project whose secrets have been changed or deleted since.
+fn changed_since(cluster: &Cluster, project: &ProjectName, backup: &Snapshot) -> Vec<Pin> {
+    if !is_of_project(backup, project) || !History::new(cluster, &[]).is_related(backup) {
+        return vec![];
+    }
+    let mut pins = secrets_of(cluster, backup);
+    pins.retain(|pin| !is_present_value(cluster, pin));
+    pins
+}
+
+fn is_of_project(backup: &Snapshot, project: &ProjectName) -> bool {
+    backup.volume().is_some_and(|saved| saved.id.project == *project)
 }
 
 fn is_present_value(cluster: &Cluster, pin: &Pin) -> bool {

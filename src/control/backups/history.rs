@@ -163,12 +163,16 @@ impl<'a> History<'a> {
         [snapshot].into_iter().chain(members)
     }
 
-    /// Highest for the cluster's own series, and 0 for a foreign one.
+    /// Highest for the cluster's own series, and 0 for a foreign one. The state forgets its series when its store is removed, so
+    /// backups from before that are recognized by their positions.
     pub(super) fn kinship(&self, snapshot: &Snapshot) -> usize {
         if self.writer_of(snapshot) == Some(Writer::Clone) {
             return 0;
         }
-        self.lineage.iter().rev().position(|series| *series == snapshot.series).map_or(0, |at| at + 1)
+        match self.lineage.iter().rev().position(|series| *series == snapshot.series) {
+            Some(index) => index + 2,
+            None => usize::from(snapshot.written_by.is_some_and(|it| self.cluster.has_passed(it))),
+        }
     }
 
     /// `None` for a snapshot of another series.

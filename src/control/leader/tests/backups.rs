@@ -7,9 +7,9 @@ use mill_fsm::backup::{
     BackupFailure, BackupPause, BackupStore, FailedVerification, SavedBackup, StateSaved, StoreSchedule,
     StoreVerified,
 };
-use mill_model::backup::{SavedVolume, Snapshot, Subject};
+use mill_model::backup::{SavedVolume, Snapshot, StatePosition, Subject};
 use mill_model::spec::BackupPolicy;
-use mill_model::{Digest, VolumeId};
+use mill_model::{Digest, Term, VolumeId};
 
 use super::volumes::{deploy, mounting, three_nodes};
 use super::*;
@@ -304,6 +304,22 @@ fn latest_backup_and_retention_follow_the_volume_and_not_its_name() {
         |from: usize| History::new(&world.cluster, &all[from..]).latest(&id("x")).unwrap().id.clone();
     assert_eq!([0, 2, 3, 4].map(latest), ["x2", "x3", "x4", "x5"]);
     assert_eq!(History::new(&world.cluster, &all).expired_volumes(&id("x").project, hour(999)), ["x1"]);
+}
+
+#[test]
+fn backup_from_before_the_store_was_removed_belongs_to_the_cluster() {
+    let mut world = with_policies(vec![nightly("x", 1)]);
+    world.apply(DataCommand::BeginEpoch { term: Term(2), previous_end: Timestamp(0) }.into()).unwrap();
+    let position = world.cluster.position().unwrap();
+    let of_copy = StatePosition { epoch: hour(2), time: hour(2) };
+    let all = [("removed", 1, position), ("test", 2, of_copy)].map(|(series, at, position)| Snapshot {
+        written_by: Some(position),
+        ..of_volume(series, at, saved(&world, "x"))
+    });
+    world.now = hour(3);
+    world.apply(DataCommand::SetStore(None).into()).unwrap();
+    set_store(&mut world);
+    assert_eq!(History::new(&world.cluster, &all).latest_own(&id("x")), Some(&all[0]));
 }
 
 #[test]
