@@ -248,3 +248,27 @@ fn directory_is_backed_up_before_a_new_image_also_after_down_and_for_a_run() {
         }
     });
 }
+
+#[test]
+fn deleted_secret_returns_from_the_newest_backup_and_its_other_values_are_named() {
+    run_test(async || {
+        let (_node, client, _store) = deployed("up").await;
+        let web = "  web: {image: registry.test/web:v1, volumes: ['assets:/assets']}\nvolumes: {assets: {}, ";
+        client.write("compose.yaml", &TWO_VOLUMES.replace("volumes: {", web));
+        for line in [
+            "up",
+            "secret set notes/key first",
+            "backup now",
+            "secret set notes/key second",
+            "volume backup data",
+            "down --purge --yes",
+            "secret delete notes/key --yes",
+        ] {
+            client.expect(line, Exit::Ok).await;
+        }
+
+        let text = client.expect("volume restore --all --yes", Exit::Ok).await;
+        assert!(text.contains("notes/key has changed since the backup of notes/assets"), "{text}");
+        assert!(client.expect("secret get notes/key", Exit::Ok).await.ends_with("second"));
+    });
+}

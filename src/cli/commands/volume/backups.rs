@@ -149,6 +149,6 @@ pub(super) async fn restore(
     request.backup = Some(backup.clone());
     let begun = api.call(BEGIN, id, &request).await?;
     ui.say(&format!("reading {source} on {}", begun.to))?;
-    say_secrets(ui, &begun.secrets)?;
+    say_secrets(ui, &begun)?;
     finish(ui, api, id, begun).await
 }

@@ -1,5 +1,6 @@
 //! Implements `mill volume restore --all`, and chooses the backups of `--at`.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use mill_api::allocs::WorkloadKind;
@@ -72,21 +73,15 @@ impl Restore<'_> {
         found: &ProjectBackups,
         existing: &[VolumeId],
     ) -> Result<Vec<Transfer>, CliError> {
-        // A set is restored through one of its missing volumes, or the cluster would leave those out.
-        let (present, missing): (Vec<_>, Vec<_>) =
-            with_volumes(&found.backups).partition(|(id, _)| existing.contains(id));
         let mut said = BTreeSet::new();
         let mut done: Vec<Transfer> = vec![];
-        for (id, backup) in missing.into_iter().chain(present) {
-            if done.iter().any(|transfer| transfer.volumes.contains(&id.name)) {
-                continue;
-            }
+        while let Some((id, backup)) = next_backup(&found.backups, existing, &done) {
             let request = self.request(backup, &found.backups, existing, &done);
             let request = TransferRequest { displaces: !found.displaced.is_empty(), ..request };
             let attempt = async {
                 let mut begun = api.call(BEGIN, id, &request).await?;
-                begun.secrets.retain(|it| said.insert(it.secret.clone()));
-                say_secrets(ui, &begun.secrets)?;
+                begun.secrets.retain(|it| said.insert((it.secret.clone(), it.version)));
+                say_secrets(ui, &begun)?;
                 follow(ui, api, id, begun).await
             };
             let transfer = attempt.await.map_err(|error| {
@@ -121,6 +116,18 @@ impl Restore<'_> {
             ..request(TransferKind::Restore)
         }
     }
+}
+
+/// Returns the newest backup that isn't restored yet, because the first restore gives the deleted secrets their values. A set is
+/// restored through one of its missing volumes, or the cluster would leave those out.
+fn next_backup<'a>(
+    backups: &'a [StoredBackup],
+    existing: &[VolumeId],
+    done: &[Transfer],
+) -> Option<(&'a VolumeId, &'a StoredBackup)> {
+    let is_due = |id: &VolumeId| done.iter().all(|transfer| !transfer.volumes.contains(&id.name));
+    let due = with_volumes(backups).filter(|(id, _)| is_due(id));
+    due.min_by_key(|(id, backup)| (Reverse(backup.at), existing.contains(id)))
 }
 
 /// Refuses to restore a part of the project while the rest has to wait for its node.

@@ -172,14 +172,15 @@ fn list(names: &[impl ToString]) -> String {
 }
 
 /// Names the secrets that the restored data may need.
-pub(crate) fn say_secrets(ui: &mut Ui<'_>, secrets: &[BackupSecret]) -> Result<(), CliError> {
-    for BackupSecret { secret, version, restored } in secrets {
+pub(crate) fn say_secrets(ui: &mut Ui<'_>, restore: &Transfer) -> Result<(), CliError> {
+    let volumes = names(restore);
+    for BackupSecret { secret, version, restored } in &restore.secrets {
         ui.say(&if *restored {
-            format!("the deleted secret {secret} is back, with its value from the time of the backup")
+            format!("the deleted secret {secret} is back, with its value from the time of the backup of {volumes}")
         } else {
             let shared = if secret.scope.project().is_none() { " --shared" } else { "" };
             format!(
-                "warning: the secret {secret} has changed since the backup. If the data needs the earlier value, \
+                "warning: the secret {secret} has changed since the backup of {volumes}. If the data needs the earlier value, \
                  `mill secret get {secret}{shared} --version {version}` prints it"
             )
         })?;
