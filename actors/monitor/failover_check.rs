@@ -73,7 +73,7 @@ impl FailoverCheck {
 
     /// The transfer is read first, so that a failover that ends between the two requests shows in the second.
     async fn is_here(&self, api: &Api, id: &VolumeId) -> Result<bool, ClientError> {
-        let is_at_rest = match api.call(transfers::GET, id, &TransferQuery { id: None }).await {
+        let is_at_rest = match api.call(transfers::GET, id, &TransferQuery::default()).await {
             Err(ClientError::Refused(refusal)) if refusal.code == Code::NotFound => true,
             last => {
                 matches!(last?.state, TransferState::Done | TransferState::Failed | TransferState::Cancelled)

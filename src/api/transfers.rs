@@ -113,6 +113,16 @@ pub struct TransferQuery {
     /// `None`: the latest.
     #[serde(default)]
     pub id: Option<TransferId>,
+    /// For a restore, also list the secrets that differ from its backup. This reads the store, and requires the deployer role.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub secrets: bool,
+}
+
+impl TransferQuery {
+    #[must_use]
+    pub const fn of(id: TransferId) -> Self {
+        Self { id: Some(id), secrets: false }
+    }
 }
 
 /// Options of an upload. Without an owner, the files keep those of the archive.
@@ -181,7 +191,7 @@ pub struct Transfer {
     /// True if this move is a failover: the volumes get the data of their standby copies.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub failover: bool,
-    /// In the answer that begins a restore: the secrets that were deleted or changed since the backup.
+    /// In the answer that begins a restore, and on request: the secrets that were deleted or changed since the backup.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub secrets: Vec<BackupSecret>,
 }

@@ -4,6 +4,7 @@ use std::fs;
 
 use mill_api::backups::{REQUEST, STORE};
 use mill_api::recovery::{RestoreRequest, RestoreVolumes};
+use mill_api::transfers::{GET, TransferQuery};
 use mill_cli::Exit;
 use mill_drivers_runtime::containers::Script;
 use tempfile::TempDir;
@@ -32,6 +33,7 @@ async fn lose_and_restore(seed: u64, rehearse: bool) -> (TestCluster, TempDir) {
     let store = deploy(first, Script::default()).await;
     fs::write(first.fakes.volumes.directories(&id())[0].join("rows"), "saved").unwrap();
     assert_eq!(back_up(&first.api(), &id()).await.failure, None);
+    first.api().set_secret(&"shop/password".parse().unwrap(), b"rotated".to_vec().into()).await.unwrap();
     first.end_of(first.begin(BLOG).await.id).await;
     let backup = first.api().backup().await.unwrap();
     cluster.machines[0].kill().await;
@@ -68,6 +70,9 @@ async fn projects_start_after_their_volumes_also_if_the_daemon_restarts_or_a_bac
         fs::read_to_string(machine.fakes.volumes.directories(&id())[0].join("rows")).unwrap(),
         "saved"
     );
+    let restore = machine.api().call(GET, &id(), &TransferQuery { id: None, secrets: true }).await.unwrap();
+    let changed: Vec<_> = restore.secrets.iter().map(|it| (it.secret.to_string(), it.version)).collect();
+    assert_eq!(changed, [("shop/password".to_owned(), 1)]);
     let recovery = machine.api().call(STORE, &(), &()).await.unwrap().recovery.unwrap();
     let failed: Vec<String> = recovery.failures.iter().map(|it| it.volume.to_string()).collect();
     assert_eq!((recovery.pending, failed), (vec![], vec!["blog/cache".to_owned(), "blog/posts".to_owned()]));

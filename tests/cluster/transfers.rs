@@ -50,10 +50,8 @@ async fn begin(api: &Api, kind: TransferKind, node: Option<usize>) -> Transfer {
 
 pub(super) async fn ended(api: &Api, transfer: &Transfer) -> Transfer {
     until("the transfer ends", async || {
-        let now = api
-            .call(GET, &id(), &TransferQuery { id: Some(transfer.id) })
-            .await
-            .map_err(|error| error.to_string())?;
+        let now =
+            api.call(GET, &id(), &TransferQuery::of(transfer.id)).await.map_err(|error| error.to_string())?;
         if now.ended_at.is_some() && now.starting.is_empty() { Ok(now) } else { Err(format!("{now:?}")) }
     })
     .await

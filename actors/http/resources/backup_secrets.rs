@@ -6,9 +6,10 @@ use mill_api::{ApiError, Code};
 use mill_control::backups::{History, secrets_of};
 use mill_fsm::level::BACKUP_HISTORY;
 use mill_fsm::{Cluster, DataCommand};
-use mill_model::backup::Snapshot;
+use mill_model::backup::{Snapshot, find};
 use mill_model::{Pin, ProjectName, SecretId};
 
+use super::backups;
 use crate::router::{Answer, Call, Router};
 
 pub(crate) fn serve(router: &mut Router) {
@@ -45,6 +46,15 @@ pub(super) async fn restore(
         server.propose(&caller.for_part("/secrets").doing("secrets"), command).await?;
     }
     Ok(differing)
+}
+
+/// Lists the secrets that have another value than in a project's backup, and changes none.
+pub(super) async fn list(call: &Call, project: &ProjectName, backup: &str) -> Answer<Vec<BackupSecret>> {
+    call.caller.may_deploy(project)?;
+    let all = backups::visible(&call.server, &call.caller).await?;
+    let pins = find(&all, backup).map(|backup| changed_since(&call.cluster, project, backup));
+    let describe = |Pin { secret, version }| BackupSecret { secret, version, restored: false };
+    Ok(pins.unwrap_or_default().into_iter().map(describe).collect())
 }
 
 /// Brings back the closed ports and the other settings that a purge has removed.

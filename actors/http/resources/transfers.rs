@@ -411,7 +411,11 @@ fn choose_preferring(
 async fn get(call: Call, id: VolumeId, query: TransferQuery) -> Answer<Transfer> {
     let mut own = call.cluster.transfers.values().rev().filter(|it| it.has(&id));
     let transfer = own.find(|it| query.id.is_none_or(|wanted| wanted == it.id)).ok_or_else(|| none(&id))?;
-    Ok(show(&call, transfer).await)
+    let secrets = match &transfer.kind {
+        Kind::Restore { backup } if query.secrets => backup_secrets::list(&call, &id.project, backup).await?,
+        _ => vec![],
+    };
+    Ok(Transfer { secrets, ..show(&call, transfer).await })
 }
 
 async fn cancel(call: Call, id: VolumeId) -> Answer<Transfer> {
@@ -476,7 +480,7 @@ async fn show(Call { server, caller, .. }: &Call, transfer: &stored::Transfer) -
     }
     let ask = async {
         let api = server.api_of(worker).ok()?;
-        let query = TransferQuery { id: Some(transfer.id) };
+        let query = TransferQuery::of(transfer.id);
         api.call(transfers::GET, &transfer.volume_ids().next()?, &query).await.ok()
     };
     if let Ok(Some(there)) = timeout(server.timings.remote_query_timeout, ask).await {

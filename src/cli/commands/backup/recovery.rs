@@ -10,12 +10,12 @@ use mill_api::volumes::Volume;
 use mill_api::{Api, ClientError};
 use mill_model::spec::defaults::UPDATE_DEADLINE;
 use mill_model::text::{short_id, space};
-use mill_model::{VolumeId, Workload};
+use mill_model::{TransferId, VolumeId, Workload};
 use tokio::time::{Instant, sleep};
 
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::storage::volumes::transfer::{LOOK_EVERY, PROGRESS_EVERY};
+use crate::storage::volumes::transfer::{LOOK_EVERY, PROGRESS_EVERY, say_secrets};
 use crate::ui::signals::interrupted;
 use crate::ui::{Ui, count, duration};
 
@@ -65,6 +65,7 @@ pub(super) async fn follow(ui: &mut Ui<'_>, api: &Api) -> Result<(), CliError> {
 async fn follow_volumes(ui: &mut Ui<'_>, api: &Api) -> Result<Vec<RecoveryFailure>, CliError> {
     let mut waiting: Vec<VolumeId> = vec![];
     let mut said_at = None;
+    let mut compared = vec![];
     loop {
         let recovery =
             patiently(ui, async || api.call(STORE, &(), &()).await).await?.recovery.unwrap_or_default();
@@ -72,7 +73,12 @@ async fn follow_volumes(ui: &mut Ui<'_>, api: &Api) -> Result<Vec<RecoveryFailur
             !recovery.pending.contains(id) && recovery.failures.iter().all(|it| it.volume != **id)
         };
         for id in waiting.iter().filter(is_done) {
-            ui.say(&outcome(api, id).await)?;
+            let transfer = transfer_of(api, id).await.filter(|it| it.state == TransferState::Done);
+            ui.say(&outcome(id, transfer.as_ref()))?;
+            if let Some(transfer) = transfer.filter(|it| !compared.contains(&it.id)) {
+                compared.push(transfer.id);
+                name_changed_secrets(ui, api, id, transfer.id).await?;
+            }
         }
         waiting = recovery.pending;
         if waiting.is_empty() {
@@ -86,8 +92,23 @@ async fn follow_volumes(ui: &mut Ui<'_>, api: &Api) -> Result<Vec<RecoveryFailur
     }
 }
 
-async fn outcome(api: &Api, id: &VolumeId) -> String {
-    let Some(transfer) = transfer_of(api, id).await.filter(|it| it.state == TransferState::Done) else {
+/// The state is newer than the volumes' backups, so a secret may have been rotated in between.
+async fn name_changed_secrets(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    id: &VolumeId,
+    restore: TransferId,
+) -> Result<(), CliError> {
+    match api.call(transfers::GET, id, &TransferQuery { id: Some(restore), secrets: true }).await {
+        Ok(restore) => say_secrets(ui, &restore),
+        Err(error) => {
+            ui.say(&format!("warning: the secrets can't be compared with the backup of {id}: {error}"))
+        }
+    }
+}
+
+fn outcome(id: &VolumeId, done: Option<&transfers::Transfer>) -> String {
+    let Some(transfer) = done else {
         return format!("{id} needs no restore");
     };
     let Some(backup) = transfer.backup.as_deref().map(short_id) else {

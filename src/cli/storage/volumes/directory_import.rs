@@ -43,7 +43,7 @@ impl DirectoryImport {
     pub(crate) async fn finish(mut self, api: &Api) -> Result<(), CliError> {
         self.socket.mirror(MirrorPass::Last).await?;
         loop {
-            let transfer = api.call(GET, &self.volume, &TransferQuery { id: Some(self.transfer) }).await?;
+            let transfer = api.call(GET, &self.volume, &TransferQuery::of(self.transfer)).await?;
             match transfer.state {
                 TransferState::Done => return Ok(()),
                 TransferState::Failed | TransferState::Cancelled => return Err(failure(&transfer)),

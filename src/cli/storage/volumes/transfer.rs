@@ -115,7 +115,7 @@ pub(crate) async fn follow(
         }
         let look = async {
             sleep(LOOK_EVERY).await;
-            api.call(GET, id, &TransferQuery { id: Some(transfer.id) }).await
+            api.call(GET, id, &TransferQuery::of(transfer.id)).await
         };
         tokio::select! {
             answer = look => match answer {
