@@ -80,6 +80,15 @@ async fn output_of_a_failed_before_command_is_redacted() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn requested_backup_runs_the_before_command_of_a_companion() {
+    let cluster = TestCluster::with_cluster(1, 53).await;
+    let exec = ExecOutcome { code: 1, output: String::new() };
+    let _store = deploy(&cluster.machines[0], Script { exec, ..Script::default() }).await;
+    let status = back_up(&cluster.machines[0].api(), &"shop/wal".parse().unwrap()).await;
+    assert!(status.failure.is_some_and(|it| it.contains("`before` exited with 1")));
+}
+
+#[tokio::test(start_paused = true)]
 async fn slow_backup_is_visible_blocks_no_other_project_and_can_be_cancelled() {
     let cluster = TestCluster::with_cluster(1, 47).await;
     let machine = &cluster.machines[0];

@@ -188,8 +188,13 @@ impl Attempt {
     fn finish(&mut self, context: &Context<'_>, reply: Reply) -> Result<(), OperationError> {
         match (&mut self.step, reply) {
             (Step::Prepare, Reply::Mounted(mounted)) => {
+                // A client takes the companions of a requested backup as saved, so their dumps must be fresh too. A schedule
+                // doesn't run them, because they may have a slower one for that reason.
+                let is_requested =
+                    |id| context.cluster.volumes.get(id).is_some_and(|it| it.backups.requested_at.is_some());
+                let prepared = if self.wanted.iter().any(is_requested) { &mounted } else { &self.wanted };
+                self.step = Step::RunCommands(prepared.iter().cloned().collect());
                 self.mounted = mounted;
-                self.step = Step::RunCommands(self.wanted.iter().cloned().collect());
             }
             (Step::AwaitTurn, _) => {
                 self.step = Step::Capture(Capture::new(context.cluster, self.mounted.clone()));
