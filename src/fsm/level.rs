@@ -346,6 +346,9 @@ pub const EARLIER_SERVERS: u32 = 29;
 /// The first level at which backups have tiers and a floor, the state watches them, and secrets are kept for them.
 pub const BACKUP_HISTORY: u32 = 29;
 
+/// The first level at which a requested backup stays due when the store is set.
+pub(crate) const LASTING_BACKUP_REQUESTS: u32 = 29;
+
 /// The first level at which a project can be rehearsed. Nodes below it would run its copy without a seal.
 pub const REHEARSALS: u32 = 29;
 

@@ -32,6 +32,8 @@ pub(crate) async fn save(
     api: &Api,
     id: &VolumeId,
 ) -> Result<(BackupStatus, Vec<VolumeId>), CliError> {
+    // The request reports the errors.
+    let previous = api.call(volumes::GET, id, &()).await.ok().and_then(|volume| volume.backup?.last);
     api.call(REQUEST, id, &()).await?;
     ui.say(&format!("backing up {id}"))?;
     let api = api.clone().consistent();
@@ -57,7 +59,8 @@ pub(crate) async fn save(
                 .hint(format!("`mill volume list` shows its progress; to cancel, run `mill volume cancel {id}`")));
         }
     };
-    if status.failure.is_some() || status.last.is_none() {
+    // Clusters before Mill 0.5 drop the request when the store is set.
+    if status.failure.is_some() || status.last.is_none() || status.last == previous {
         return Err(CliError::new(Exit::Failed, format!("{id} wasn't backed up"))
             .because(status.failure.as_deref().unwrap_or("the cluster's backup store has changed"))
             .hint(format!("fix the cause, and run `mill volume backup {id}` again")));

@@ -237,6 +237,16 @@ fn cancelled_backup_waits_for_its_next_scheduled_time() {
 }
 
 #[test]
+fn requested_backup_stays_due_when_the_store_is_set_again() {
+    let mut world = with_policies(vec![]);
+    world.now = hour(4);
+    world.apply(DataCommand::RequestBackup(id("x")).into()).unwrap();
+    set_store(&mut world);
+    let volume = &world.cluster.volumes[&id("x")];
+    assert_eq!(due(&world.cluster, &id("x"), volume, &Timings::default()), Some(hour(4)));
+}
+
+#[test]
 fn prune_spares_the_data_of_a_backup_that_has_been_due_for_days() {
     let world = with_policies(vec![nightly("x", 2)]);
     let hours = |down: DownNodes, now| {
