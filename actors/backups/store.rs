@@ -1,5 +1,6 @@
 //! The cluster's backup store, as this node reaches it.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
@@ -14,6 +15,7 @@ use mill_drivers_storage::store::{
     JOB_RETRY_TIME, Location, SaveSource, StoreAccess, StoreAnswer, StoreError, StoreRequest, StoreTask,
     Stores,
 };
+use mill_drivers_storage::tree::sync::check_replacement;
 use mill_drivers_system::error_chain;
 use mill_drivers_system::files::off_thread;
 use mill_fsm::backup::BackupStore;
@@ -128,6 +130,14 @@ pub async fn check_replaceable(cluster: &Cluster, id: &VolumeId) -> io::Result<(
         _ => Ok(()),
     };
     off_thread(check).await.flatten()
+}
+
+/// Refuses a complete copy whose files can't all be put into its project directory. That happens in place, after the commit.
+pub async fn check_fits(cluster: &Cluster, id: &VolumeId, copy: PathBuf) -> io::Result<()> {
+    let Some(directory) = cluster.volumes.get(id).and_then(|volume| volume.directory.clone()) else {
+        return Ok(());
+    };
+    off_thread(move || check_replacement(&copy, directory.as_ref())).await.flatten()
 }
 
 /// Returns true if the cluster writes backups, and hasn't recorded the present term.

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use axum::extract::Request;
 use axum::extract::ws::{Message, WebSocket};
 use axum::response::Response;
-use mill_actors::backups::store::check_replaceable;
+use mill_actors::backups::store::{check_fits, check_replaceable};
 use mill_actors::raft::ProposeError;
 use mill_api::adoption::{self, MirrorPass, MirrorQuery};
 use mill_api::archives::{ArchiveTold, PROTOCOL};
@@ -135,7 +135,8 @@ async fn stage(
         ImportSource::Directory(path) => {
             let original = Original::at(&path).map_err(tree::at(&path))?;
             let target = TreeCopy::new(&directory, copy.size)?;
-            return Box::pin(DirectoryCopy { original, target }.run(server, socket, done)).await;
+            Box::pin(DirectoryCopy { original, target }.run(server, socket, done)).await?;
+            return check_fits(&server.cluster(), id, directory).await;
         }
     };
 
@@ -150,6 +151,7 @@ async fn stage(
     };
     writer.create(&Entry { path: Default::default(), kind: Kind::Directory, attributes })?;
     let writer = receive(server, socket, (writer, None), done).await?;
+    check_fits(&server.cluster(), id, directory.clone()).await?;
     let replaces_data = copy.replaces.is_some();
     let finish = move || {
         if replaces_data || !query.allow_empty {

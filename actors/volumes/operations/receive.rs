@@ -23,7 +23,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
 use super::{failed, store_failed};
-use crate::backups::store::{OpenStore, check_replaceable};
+use crate::backups::store::{OpenStore, check_fits, check_replaceable};
 use crate::member::MemberContext;
 
 /// The resources of one attempt of a transfer.
@@ -77,9 +77,11 @@ impl Reception {
             TransferOperation::Restore { volume, backup, copy } => {
                 check_replaceable(&node.cluster(), &volume).await.map_err(failed)?;
                 check_room_for_rehearsal(node, &volume).await.map_err(failed)?;
-                let directory = Some(volumes.stage(&volume, copy).await.map_err(failed)?);
-                read(node, &volume, StoreTask::Restore { id: backup, directory, size: copy.size }, counter())
-                    .await?;
+                let staged = volumes.stage(&volume, copy).await.map_err(failed)?;
+                let task =
+                    StoreTask::Restore { id: backup, directory: Some(staged.clone()), size: copy.size };
+                read(node, &volume, task, counter()).await?;
+                check_fits(&node.cluster(), &volume, staged).await.map_err(failed)?;
             }
             TransferOperation::Verify { volume, backup, copy } => {
                 let task = StoreTask::Restore { id: backup, directory: None, size: copy.size };

@@ -83,6 +83,21 @@ pub(super) fn is_being_replaced(point: &Path) -> Result<bool, VolumeError> {
     Ok(read_marker(point)?.is_some())
 }
 
+/// Keeps the directory's old files if its volume is deleted before their replacement is complete. They may be nowhere else.
+pub(super) fn keep_old_files(point: &Path, deleted_at: Timestamp) -> Result<(), VolumeError> {
+    if !is_being_replaced(point)? {
+        return Ok(());
+    }
+    // The time is a copy's id. The deleted data has that of the deletion, and a standby copy the one before.
+    let mut at = deleted_at.0.saturating_sub(1);
+    for retired in stamp::list_beside(point, "retired-") {
+        at = at.saturating_sub(1);
+        let kept = copies::beside(point, copies::REPLACED, Some(Timestamp(at)));
+        fs::rename(&retired, kept).map_err(system("rename", &retired))?;
+    }
+    Ok(())
+}
+
 pub(super) fn remove_marker(point: &Path) -> Result<(), VolumeError> {
     files::remove(&marker(point)).map_err(system("remove", &marker(point)))
 }
@@ -137,6 +152,7 @@ fn marker(point: &Path) -> PathBuf {
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::symlink;
+    use std::process::Command;
 
     use mill_drivers_storage::volumes::NewCopy;
     use mill_model::spec::{MountAccess, NodeMount};
@@ -230,6 +246,29 @@ mod tests {
         fs::remove_file(node.root.path().join("project")).unwrap();
         install(&node.point, OLD, &node.source).unwrap();
         assert_eq!(names(&node.directory), ["new"]);
+    }
+
+    #[test]
+    fn old_files_outlast_a_deletion_during_their_replacement() {
+        let node = Node::new(true);
+        node.write_old_file();
+        let mount_point = node.directory.join("disk");
+        fs::create_dir(&mount_point).unwrap();
+        assert!(
+            Command::new("mount")
+                .args(["-t", "tmpfs", "tmpfs"])
+                .arg(&mount_point)
+                .status()
+                .unwrap()
+                .success()
+        );
+        let installed = node.install();
+        Command::new("umount").arg(&mount_point).status().unwrap();
+        installed.unwrap_err();
+
+        keep_old_files(&node.point, Timestamp(9)).unwrap();
+        copies::discard(&node.point, OLD).unwrap();
+        assert!(node.point.with_extension("replaced-7").join("data/old").exists());
     }
 
     #[test]

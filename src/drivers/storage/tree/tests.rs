@@ -16,7 +16,7 @@ use rustix::fs::XattrFlags;
 use rustix::mount::UnmountFlags;
 use tempfile::TempDir;
 
-use super::sync::{Original, TreeCopy, synchronize};
+use super::sync::{Original, TreeCopy, check_replacement, synchronize};
 use super::*;
 
 const BLOCK: u64 = TREE_SYNC_BLOCK_BYTES as u64;
@@ -237,4 +237,34 @@ fn only_changed_blocks_are_sent_and_holes_take_no_room() {
     assert_eq!(pass(&mut original, &mut target, later, || ()), 0);
     let copy = fs::metadata(to.path().join("table")).unwrap();
     assert!(copy.len() == 1 << 40 && copy.blocks() * 512 < 4 * BLOCK, "{copy:?}");
+}
+
+#[test]
+fn replacement_is_refused_for_a_lack_of_space_and_for_a_mount_point_that_would_be_removed() {
+    let [new, target] = directories();
+    let disk = target.path().join("disk");
+    fs::create_dir(&disk).unwrap();
+    assert!(
+        Command::new("mount")
+            .args(["-t", "tmpfs", "-o", "size=4m", "tmpfs"])
+            .arg(&disk)
+            .status()
+            .unwrap()
+            .success()
+    );
+    let check = |target: &Path| check_replacement(new.path(), target).map_err(|error| error.to_string());
+
+    let with_mount = check(target.path());
+    fs::create_dir(new.path().join("disk")).unwrap();
+    let accepted = [check(target.path()), check(&disk)];
+    fs::write(new.path().join("video"), vec![1; 5 << 20]).unwrap();
+    let too_large = [check(&disk), check(&disk.join("missing"))];
+    rustix::mount::unmount(&disk, UnmountFlags::DETACH).unwrap();
+
+    assert!(with_mount.unwrap_err().contains("disk is a mount point"));
+    assert_eq!(accepted, [Ok(()), Ok(())]);
+    assert!(
+        too_large.iter().all(|it| it.as_ref().is_err_and(|error| error.contains("to spare"))),
+        "{too_large:?}"
+    );
 }

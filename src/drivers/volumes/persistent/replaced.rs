@@ -84,6 +84,7 @@ impl ReplacedCopies for LocalVolumes {
             }
             copies::remove_snapshots(point)?;
             copies::claim(point, stamp)?;
+            directory::keep_old_files(point, at)?;
             replaced::keep_deleted(point, stamp, at)?;
             directory::remove_marker(point)
         };

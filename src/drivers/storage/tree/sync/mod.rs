@@ -10,6 +10,7 @@
 //! - **A local copy clones files** where the file system has reflinks. A changed file is then neither read nor hashed.
 
 mod log;
+mod obstacles;
 mod original;
 pub(super) mod wire;
 
@@ -23,6 +24,7 @@ use pb::mirror_change::Kind as Change;
 use prost::Message as _;
 
 pub use log::ChangeLog;
+pub use obstacles::check_replacement;
 pub use original::{CopyIndex, Original};
 
 use super::{Ownership, TreeWriter};
