@@ -24,7 +24,7 @@ use mill_fsm::level::BACKUP_SETS;
 use mill_fsm::volume::Volume;
 use mill_model::schedule::{NEVER, next_time};
 use mill_model::text::short_id;
-use mill_model::{Timestamp, Timings, VolumeId};
+use mill_model::{Timestamp, Timings, VolumeId, Workload};
 
 pub use before_deploy::{due_before, due_before_update, left_to_cluster};
 pub use history::History;
@@ -114,6 +114,22 @@ pub fn set_of(cluster: &Cluster, id: &VolumeId) -> BTreeSet<VolumeId> {
         set.retain(|other| policy(other).is_some());
     }
     set
+}
+
+/// Returns a workload of another project that writes within a directory. It would go on writing to files that a restore has removed.
+/// The recovery of a lost cluster doesn't wait for it, because both projects may restore the directory.
+pub fn foreign_writer<'a>(cluster: &'a Cluster, id: &VolumeId) -> Option<&'a Workload> {
+    let volume = cluster.volumes.get(id).filter(|_| !cluster.recovery.pending.contains(id))?;
+    let directory = volume.directory.as_ref()?;
+    let mut others =
+        cluster.allocs_on(volume.node).filter(|it| it.is_live() && it.workload.project != id.project);
+    let writer = others.find(|alloc| {
+        let container = cluster.runnables.get(&alloc.version.hash).map(|it| it.container());
+        container.is_some_and(|it| {
+            it.writable_mounts().any(|mount| Path::new(&mount.source).starts_with(directory))
+        })
+    });
+    writer.map(|alloc| &alloc.workload)
 }
 
 /// The time at which the leader should save the cluster's state. Backups of volumes wait for that, so a clock that was set back

@@ -7,7 +7,7 @@ use mill_model::spec::{MountAccess, NodeMount, Place, pinned_node};
 
 use super::volumes::{deploy, three_nodes};
 use super::*;
-use crate::backups::unsaved_mounts;
+use crate::backups::{foreign_writer, unsaved_mounts};
 use crate::leader::transfers::{choose_node, due_moves, new_transfer, pass_over};
 
 fn id() -> VolumeId {
@@ -97,4 +97,16 @@ fn users_of_a_lost_directory_follow_its_restore_also_in_a_rollback() {
     }
     let past = &world.cluster.projects[&id().project].history[0].target;
     assert!(past.services.iter().all(|spec| pinned_node(&spec.place).unwrap().as_str() == "node-3"));
+}
+
+#[test]
+fn writer_of_another_project_is_found_and_its_reader_is_not() {
+    let mut world = three_nodes();
+    deploy(&mut world, services(true));
+    for (read_only, expected) in [(true, None), (false, Some("jobs/worker"))] {
+        let worker = with_mount("worker", "/srv/uploads/queue", read_only);
+        world.begin(&project("jobs", vec![worker], vec![]), DeployKind::Deploy);
+        world.settle("jobs/worker");
+        assert_eq!(foreign_writer(&world.cluster, &id()).map(ToString::to_string).as_deref(), expected);
+    }
 }
