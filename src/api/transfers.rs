@@ -212,6 +212,9 @@ pub struct ReplacedData {
     pub id: u64,
     pub replaced_at: Timestamp,
     pub expires_at: Timestamp,
+    /// Until this time, the volume had other data. Absent if that is unknown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub in_use_after: Option<Timestamp>,
     /// Absent if the node runs a version before 0.3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volume: Option<VolumeId>,

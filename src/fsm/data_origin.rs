@@ -71,6 +71,12 @@ impl Cluster {
         self.former_data.iter().rfind(|it| it.volume == *id && it.at <= replaced_at)
     }
 
+    /// Returns the time at which the predecessor of kept data was replaced. `None` if that wasn't within the last day.
+    pub fn former_data_since(&self, id: &VolumeId, replaced_at: Timestamp) -> Option<Timestamp> {
+        let own = self.former_record(id, replaced_at)?;
+        self.former_data.iter().rfind(|it| it.volume == *id && it.at < own.at).map(|it| it.at)
+    }
+
     /// Returns the origin of the data that a volume had at a time of the last day.
     pub fn origin_at(&self, id: &VolumeId, at: Timestamp) -> Option<DataOrigin> {
         let former = self.former_data.iter().find(|it| it.volume == *id && it.at >= at);

@@ -146,6 +146,8 @@ fn revert_after_two_deletions_names_the_way_to_the_first_data() {
         let option = rest.split('`').next().unwrap();
 
         client.expect(&format!("volume revert --all {option} --yes"), Exit::Ok).await;
+        let repeated = client.expect(&format!("volume revert --all {option} --yes"), Exit::Failed).await;
+        assert!(repeated.contains("keeps its present data"), "{repeated}");
         has_rows(&node, "notes/data", "real").await;
         has_rows(&node, "notes/old", "real").await;
     });

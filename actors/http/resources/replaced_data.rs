@@ -329,6 +329,7 @@ fn describe(server: &Server, copy: &ReplacedCopy) -> ReplacedData {
         id: copy.replaced_at.0,
         replaced_at: copy.replaced_at,
         expires_at: copy.expires_at(),
+        in_use_after: server.cluster().former_data_since(&copy.volume, copy.replaced_at),
         volume: Some(copy.volume.clone()),
         node: Some(server.node_name()),
         size: copy.size,

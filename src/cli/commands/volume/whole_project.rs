@@ -139,10 +139,9 @@ async fn data_at(
     for id in ids {
         // Unlike the list of all volumes, this fails if the volume's node doesn't answer.
         let copies = api.call(REPLACED, &id, &()).await?.into_iter();
-        all.push((
-            id,
-            copies.filter(|it| !it.standby && it.replaced_at > at).min_by_key(|it| it.replaced_at),
-        ));
+        let first = copies.filter(|it| !it.standby && it.replaced_at > at).min_by_key(|it| it.replaced_at);
+        // A revert uses up its copy, and the next one has later data.
+        all.push((id, first.filter(|it| it.in_use_after.is_none_or(|since| since <= at))));
     }
     Ok(all)
 }
