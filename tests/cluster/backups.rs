@@ -23,7 +23,7 @@ use super::machine::TestNode;
 use super::test_cluster::TestCluster;
 use super::transfers::ended;
 use super::volumes::id;
-use super::{secs, until};
+use super::{pass, secs, until};
 
 const TWO_VOLUMES: &str = "services:
   web: {image: registry.test/web:v1, volumes: ['uploads:/uploads']}
@@ -337,5 +337,33 @@ fn directory_that_contains_the_store_is_a_problem_and_is_not_replaced() {
             );
         }
         client.expect("volume restore data --only --yes", Exit::Ok).await;
+    });
+}
+
+#[test]
+fn volume_that_only_one_off_containers_write_is_due_again_after_a_run() {
+    run_test(async || {
+        let node = only_node().await;
+        let store = tempfile::tempdir().unwrap();
+        set_store(&node.api(), &store).await;
+        let client = Client::on_node(&node);
+        client.write("compose.yaml", &TWO_VOLUMES.replace("db: {", "db: {profiles: [tools], "));
+        node.fakes.containers.script("db", Script { ends: Some((secs(1), 0)), ..Script::default() });
+        let is_scheduled = async || {
+            let id: VolumeId = "notes/data".parse().unwrap();
+            status_until(&node.api(), &id, |status| status.last.is_some()).await.next_at.is_some()
+        };
+        for line in ["backup schedule nightly", "up", "compose run -d --rm db"] {
+            client.expect(line, Exit::Ok).await;
+        }
+        pass(secs(30)).await;
+        client.expect("volume backup data", Exit::Ok).await;
+        assert!(!is_scheduled().await);
+
+        for line in ["compose run -d --rm db", "restart web"] {
+            client.expect(line, Exit::Ok).await;
+            pass(secs(30)).await;
+            assert!(is_scheduled().await, "{line}");
+        }
     });
 }

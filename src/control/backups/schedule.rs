@@ -48,9 +48,24 @@ pub(super) fn schedule_of<'a>(cluster: &'a Cluster, id: &VolumeId) -> Option<Vol
     if is_configured(cluster, id, volume) {
         return Some(VolumeSchedule { expression, time_zone, keep: default.keep, tiers: default.tiers });
     }
-    // The volume's former config may have kept more backups. Its data no longer changes, so one backup is enough.
+    // The volume's former config may have kept more backups. It needs another only after a one-off container or its
+    // last service has written to it.
     let once = VolumeSchedule { expression, time_zone, keep: u32::MAX, tiers: Tiers::default() };
-    volume.backups.last.is_none().then_some(once)
+    volume
+        .backups
+        .last
+        .as_ref()
+        .is_none_or(|last| was_written_after(cluster, id, last.begun_at))
+        .then_some(once)
+}
+
+/// Returns true if one of the allocs that the state still lists could write to a volume after this time.
+fn was_written_after(cluster: &Cluster, id: &VolumeId, time: Timestamp) -> bool {
+    cluster.allocs.values().any(|alloc| {
+        alloc.workload.project == id.project
+            && (alloc.is_live() || alloc.status.since > time)
+            && cluster.mounts_of(alloc).any(|mount| mount.name == id.name && !mount.read_only)
+    })
 }
 
 /// Returns true if a service or task of the present config uses the volume.
