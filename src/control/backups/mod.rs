@@ -188,6 +188,10 @@ pub fn troubles(cluster: &Cluster, now: Timestamp, timings: &Timings) -> Vec<(Tr
                 Some(format!("{id} has a schedule, but the cluster has no store: `mill backup store set`"))
             }
             Some(failure) => Some(format!("{id}: {}", failure.reason)),
+            None if let Some(at) = dated_ahead(volume, now, timings) => Some(format!(
+                "{id} gets no scheduled backup until {due}, because its last one is dated {at} by a clock that was ahead. \
+                 Until then, run `mill backup now` regularly"
+            )),
             None => (due.max(set_at).after(timings.backup_overdue_after) <= now)
                 .then(|| format!("{id} was due at {due}, and {} hasn't saved it yet", volume.node_name)),
         };
@@ -215,6 +219,12 @@ pub fn troubles(cluster: &Cluster, now: Timestamp, timings: &Timings) -> Vec<(Tr
         all.extend(failures.map(|it| (Trouble::Verification(it.volume.clone()), it.reason.clone())));
     }
     all
+}
+
+/// Returns the time of a volume's last backup if that is in the future. The cluster's time never goes back, so later backups get it too.
+fn dated_ahead(volume: &Volume, now: Timestamp, timings: &Timings) -> Option<Timestamp> {
+    let at = volume.backups.last.as_ref()?.begun_at;
+    (at > now.after(timings.backup_overdue_after)).then_some(at)
 }
 
 /// Describes a store that is inside a project directory. Only the directory's node can see through links.

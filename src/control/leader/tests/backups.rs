@@ -128,6 +128,7 @@ fn backup_is_due_by_its_last_success_and_reported_when_it_fails_or_is_late() {
         }),
     );
     assert_eq!(look(&world, 80), (Some(hour(99)), String::new()));
+    assert!(look(&world, 10).1.contains("a clock that was ahead"));
 }
 
 #[test]
