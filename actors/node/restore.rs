@@ -125,6 +125,7 @@ impl Node {
         let node = state.nodes.get(&id).cloned().ok_or_else(|| unusable("it has no nodes".to_owned()))?;
         let repinned =
             if request.volumes.is_some() { state.take_over_pins(&node.facts.name) } else { vec![] };
+        let due_tasks = recovery::reopen_tasks(&mut state);
         let address = SocketAddr::new(node.facts.advertise, settings.listen.port());
         let mut tokens: Vec<_> = state
             .tokens
@@ -139,6 +140,7 @@ impl Node {
             removed,
             tokens,
             repinned,
+            due_tasks,
         };
         Ok(MovedCluster { state, node, answer })
     }

@@ -176,6 +176,9 @@ pub struct Restoration {
     /// Workloads that were pinned to a removed node, and are pinned to this one now.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub repinned: Vec<Workload>,
+    /// Tasks of deploys that have run since the backups of their project's volumes. The next deploy runs them again.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub due_tasks: Vec<Workload>,
 }
 
 pub(crate) const RESTORED: mill_model::Advice = mill_model::Advice::mend(

@@ -1,17 +1,18 @@
 //! Chooses the backups and nodes for the restore of all volumes (see [`mill_fsm::recovery`]).
 
-use mill_fsm::level::BACKUP_SETS;
+use mill_fsm::level::{BACKUP_SETS, RUN_ACTIONS};
 use mill_fsm::recovery::VolumeRecovery;
 use mill_fsm::transfer::{Transfer, TransferKind};
 use mill_fsm::{Cluster, DataCommand};
 use mill_model::backup::Snapshot;
 use mill_model::schedule::NEVER;
-use mill_model::{ContainerSpec, NodeId, Timestamp, VolumeId};
+use mill_model::{ContainerSpec, NodeId, Timestamp, VolumeId, Workload};
 
 use super::History;
 use super::schedule::needs_backup;
 use crate::leader::DownNodes;
 use crate::leader::transfers::{VolumeGroup, choose_node, new_transfer};
+use crate::rehearsal::was_deployed;
 
 /// Restores that run at once. Each has a process with the store's index in memory, and all share one disk.
 const CONCURRENT_RESTORES_MAX: usize = 4;
@@ -29,6 +30,33 @@ pub fn begin(cluster: &mut Cluster, as_of: Option<Timestamp>) {
         }
     }
     cluster.recovery = recovery;
+}
+
+/// Makes the next deploy run the tasks whose work the volumes' backups lack, such as a migration of this morning. Returns them.
+pub fn reopen_tasks(cluster: &mut Cluster) -> Vec<Workload> {
+    let mut reopened = vec![];
+    if cluster.level < RUN_ACTIONS {
+        return reopened;
+    }
+    for (name, mut project) in cluster.projects.clone() {
+        let volumes = cluster.recovery.pending.iter().filter(|id| id.project == name);
+        let times = volumes.filter_map(|id| Some(cluster.volumes.get(id)?.backups.last.as_ref()?.begun_at));
+        let Some(saved_at) = times.min() else { continue };
+
+        let spec = project.spec();
+        for task in &spec.tasks {
+            let is_awaited = spec.workloads().any(|(other, ..)| spec.depends_on(other).contains(&task.name));
+            if (is_awaited || task.on_deploy == Some(true))
+                && !was_deployed(cluster, &spec, task, saved_at)
+                && let Some(known) = project.tasks.get_mut(&task.name)
+            {
+                known.is_pending = true;
+                reopened.push(Workload { project: name.clone(), name: task.name.clone() });
+            }
+        }
+        cluster.projects.insert(name, project);
+    }
+    reopened
 }
 
 /// Returns the volume whose restore should begin now.

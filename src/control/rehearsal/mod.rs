@@ -230,7 +230,7 @@ fn prepares_services_without_data(
 }
 
 /// Returns true if the project had this very task at that time, and hasn't run it since. Its mounted files may have changed.
-fn was_deployed(cluster: &Cluster, target: &ProjectSpec, task: &TaskSpec, at: Timestamp) -> bool {
+pub(crate) fn was_deployed(cluster: &Cluster, target: &ProjectSpec, task: &TaskSpec, at: Timestamp) -> bool {
     let history = cluster.projects.get(&target.name).into_iter().flat_map(|project| &project.history);
     let last = history.filter(|past| past.outcome == Outcome::Succeeded && past.ended_at <= at).last();
     let workload = Workload { project: target.name.clone(), name: task.name.clone() };

@@ -147,7 +147,14 @@ async fn finish(
         ui.say(&format!("{workload} is pinned to {} instead of its old node", restored.node))?;
     }
     adopted.map_err(without_store)?;
-    recovery::follow(ui, api).await?;
+    let followed = recovery::follow(ui, api).await;
+    for task in &restored.due_tasks {
+        ui.say(&format!(
+            "warning: the restored data is from before the last run of {task}; deploy {} again to repeat that task",
+            task.project
+        ))?;
+    }
+    followed?;
     if ui.json { ui.answer(restored, render) } else { Ok(()) }
 }
 

@@ -14,7 +14,7 @@ use mill_model::{Digest, Term, VolumeId};
 use super::volumes::{deploy, mounting, three_nodes};
 use super::*;
 use crate::backups::{
-    History, due, long_pause, prune_grace, set_of, state_due, troubles, unprotected, verification,
+    History, due, long_pause, prune_grace, recovery, set_of, state_due, troubles, unprotected, verification,
 };
 
 pub(super) fn id(name: &str) -> VolumeId {
@@ -245,6 +245,41 @@ fn requested_backup_stays_due_when_the_store_is_set_again() {
     set_store(&mut world);
     let volume = &world.cluster.volumes[&id("x")];
     assert_eq!(due(&world.cluster, &id("x"), volume, &Timings::default()), Some(hour(4)));
+}
+
+#[test]
+fn recovery_makes_the_next_deploy_repeat_a_migration_that_its_backup_lacks() {
+    let mut world = with_policies(vec![]);
+    let version = |image| {
+        let migrate = mill_model::TaskSpec { on_deploy: Some(true), ..task("migrate", image) };
+        project("shop", vec![mounting("a", &["x", "y"], false)], vec![migrate])
+    };
+    let migrate = |world: &mut World, at, image| {
+        world.now = hour(at);
+        let deploy = world.begin(&version(image), DeployKind::Deploy);
+        world.settle("shop/a");
+        assert_eq!(world.outcome(deploy), Outcome::Succeeded);
+    };
+    let reruns = |world: &World, image| {
+        let mut cluster = world.cluster.clone();
+        recovery::begin(&mut cluster, None);
+        recovery::reopen_tasks(&mut cluster);
+        let steps = cluster.preview(&version(image), DeployKind::Deploy, &[].into());
+        steps.iter().any(|step| step.change == mill_fsm::Change::Run)
+    };
+
+    migrate(&mut world, 1, "t1");
+    let last = SavedBackup {
+        id: "ab".to_owned(),
+        begun_at: hour(2),
+        bytes: Bytes(1),
+        pause: None,
+        interval_days: None,
+    };
+    world.apply(DataCommand::ReportBackup { volume: Some(id("x")), result: Ok(last) }.into()).unwrap();
+    assert!(!reruns(&world, "t1"));
+    migrate(&mut world, 3, "t2");
+    assert!(reruns(&world, "t2"));
 }
 
 #[test]
