@@ -203,8 +203,8 @@ impl Cluster {
         let live: Vec<_> = self.allocs_on(id).filter(|alloc| alloc.is_live()).cloned().collect();
         for alloc in live {
             let mut ended = ended_with_its_node(&alloc, self.time);
-            // Its volumes are lost with the node, and so is its work.
-            if alloc.is_wanted() && self.mounts_of(&alloc).next().is_none() {
+            // Its volumes are lost with the node, and so is its work unless their backups have it.
+            if alloc.is_wanted() && self.is_work_saved(&alloc) {
                 ended.completion = self.completion_to_keep(&alloc);
             }
             self.record(super::allocs::changed(&ended));

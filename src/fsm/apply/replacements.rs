@@ -5,13 +5,13 @@
 //!   placed as completed, and no node starts it. So it follows its volumes, and everything that counts replicas sees it.
 //! - A replica with dependencies is placed at once, and only its start waits. No other replica can take its room meanwhile.
 
-use mill_model::{AllocId, Ended, Failure, Phase};
+use mill_model::{AllocId, Ended, Failure, Phase, VolumeId};
 
-use crate::alloc::Alloc;
+use crate::alloc::{Alloc, StopReason};
 use crate::cluster::Cluster;
 use crate::command::CommandOutput;
 use crate::deploy::StepState;
-use crate::level::REPLACEMENTS;
+use crate::level::{REPLACEMENTS, RESTORED_COMPLETIONS};
 
 impl Cluster {
     pub(super) fn prepare_replacement(&self, new: &mut Alloc) {
@@ -53,6 +53,43 @@ impl Cluster {
     /// Returns the value of [`Alloc::completion`] for a replica that leaves its node.
     pub(super) fn completion_to_keep(&self, alloc: &Alloc) -> Option<Ended> {
         alloc.completed_with().filter(|_| self.level >= REPLACEMENTS && !self.was_interrupted(alloc)).cloned()
+    }
+
+    /// Keeps the replicas that have completed from running again on the data of a transfer. A seed would overwrite it.
+    pub(super) fn keep_completions(&mut self, users: &[AllocId]) {
+        if self.level < RESTORED_COMPLETIONS {
+            return;
+        }
+        for id in users {
+            if let Some(user) = self.allocs.get(id).filter(|user| user.stop == Some(StopReason::Replaced)) {
+                self.put_alloc(Alloc { completion: self.completion_to_keep(user), ..user.as_ref().clone() });
+            }
+        }
+    }
+
+    /// Returns true if the work of a completed replica outlasts its node: each of its volumes has a later backup.
+    pub(super) fn is_work_saved(&self, alloc: &Alloc) -> bool {
+        self.mounts_of(alloc).all(|mount| {
+            let volume = self.volumes.get(&VolumeId::new(&alloc.workload.project, &mount.name));
+            let last = volume.and_then(|volume| volume.backups.last.as_ref());
+            self.level >= RESTORED_COMPLETIONS
+                && last.zip(alloc.completed_with()).is_some_and(|(last, end)| end.at < last.begun_at)
+        })
+    }
+
+    /// Lets the replicas that have set a volume up run again on an empty one.
+    pub(super) fn forget_completions(&mut self, id: &VolumeId) {
+        if self.level < RESTORED_COMPLETIONS {
+            return;
+        }
+        for alloc in self.allocs.clone().values() {
+            if alloc.completion.is_some()
+                && alloc.workload.project == id.project
+                && self.mounts_of(alloc).any(|mount| mount.name == id.name)
+            {
+                self.put_alloc(Alloc { completion: None, ..alloc.as_ref().clone() });
+            }
+        }
     }
 
     fn inherited_completion(&self, new: &Alloc) -> Option<&Ended> {

@@ -213,6 +213,7 @@ impl Cluster {
         let users: Vec<AllocId> = self.transfer_users(transfer).map(|user| user.id.clone()).collect();
         let reason = if transfer.changes_node() { StopReason::Moved } else { StopReason::Replaced };
         self.stop_allocs(&users, reason)?;
+        self.keep_completions(&users);
         self.forget_final_sync(transfer);
         Ok(TransferState::Paused { at: self.time })
     }

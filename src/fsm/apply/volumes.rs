@@ -167,6 +167,7 @@ impl Cluster {
             return Err(Rejected::VolumeUsed { volume: id.clone(), by: user.workload.clone() });
         }
         self.record_deletion(id, &known);
+        self.forget_completions(id);
         self.drop_standby(id);
         self.unmirror(id);
         let disk = known.disk.clone().map(|disk| self.in_phase(disk, DiskPhase::Leaving(known.node)));

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use mill_api::allocs::WorkloadKind;
 use mill_api::backups::{BackupQuery, OF_PROJECT, ProjectBackups, StoredBackup};
 use mill_api::nodes::NodeState;
+use mill_api::services::ServiceState;
 use mill_api::transfers::{BEGIN, Transfer, TransferKind, TransferRequest};
 use mill_api::{Api, ClientError, Code};
 use mill_model::text::{short_id, space};
@@ -165,7 +166,9 @@ async fn services_to_stop(
     if !backups.first().is_none_or(is_one_set) {
         options.services = api.services().await?;
         options.services.retain(|it| {
-            it.workload.project == *project && it.kind == WorkloadKind::Service && it.wanted > 0
+            // A start would run a completed service again.
+            let runs = it.wanted > 0 && it.state != ServiceState::Done;
+            it.workload.project == *project && it.kind == WorkloadKind::Service && runs
         });
     }
     Ok(options)

@@ -1,9 +1,11 @@
 //! Tests replicas that replace others outside a deploy.
 
-use mill_fsm::Alloc;
+use mill_fsm::backup::SavedBackup;
+use mill_fsm::transfer::{TransferKind, TransferStep};
+use mill_fsm::{Alloc, DataCommand};
 use mill_model::availability::Availability;
 use mill_model::spec::UpdateOrder;
-use mill_model::{Ended, Incarnation, ProjectSpec, TaskSpec, Term};
+use mill_model::{Ended, Incarnation, ProjectSpec, TaskSpec, Term, VolumeId};
 
 use super::volumes::{mounting, three_nodes};
 use super::*;
@@ -11,6 +13,7 @@ use crate::dispatch::{Inventory, Order};
 use crate::leader::availability::{Layout, Obstacle};
 use crate::leader::dependencies::RETURN_WAIT;
 use crate::leader::session::Session;
+use crate::leader::transfers::new_transfer;
 
 fn deployed(services: Vec<ServiceSpec>) -> World {
     let mut world = three_nodes();
@@ -67,6 +70,50 @@ fn completed_replica_leaves_its_node_without_running_again() {
             assert!(new.node != old.node && new.is_wanted() && !world.cluster.allocs[&old.id].is_live());
             assert!(new.status.phase == Phase::Completed && !is_ordered(&world, "job"), "{order:?}: {new:?}");
         }
+    }
+}
+
+#[test]
+fn completed_seed_does_not_run_again_on_restored_data_that_has_its_work() {
+    let id: VolumeId = "shop/data".parse().unwrap();
+    let (before, after) = (Duration::ZERO, Duration::from_secs(1));
+    for (is_lost, saved, is_reset, expected) in [
+        (false, after, false, Phase::Completed),
+        (true, after, false, Phase::Completed),
+        (true, before, false, Phase::Healthy),
+        (true, after, true, Phase::Healthy),
+    ] {
+        let mut world = deployed(vec![ServiceSpec { may_end: true, ..mounting("job", &["data"], false) }]);
+        complete(&mut world, "job");
+        let old = replica(&world, "job");
+        let begun_at = world.now.after(saved);
+        let backup =
+            SavedBackup { id: "ab".to_owned(), begun_at, bytes: Bytes(1), pause: None, interval_days: None };
+        world
+            .apply(DataCommand::ReportBackup { volume: Some(id.clone()), result: Ok(backup) }.into())
+            .unwrap();
+        world.now = world.now.after(after);
+        let mut to = old.node;
+        if is_lost {
+            world.apply(Command::RemoveNode(old.node)).unwrap();
+            world.settle("shop/job");
+            to = *world.cluster.nodes.keys().next().unwrap();
+        }
+
+        if is_reset {
+            world.apply(Command::ResetVolume(id.clone())).unwrap();
+        } else {
+            let group = (id.project.clone(), [(id.name.clone(), None)].into());
+            let kind = TransferKind::Restore { backup: "ab".to_owned() };
+            let restore = new_transfer(world.cluster.next_transfer(world.now), group, to, kind);
+            world.apply(DataCommand::BeginTransfer(restore.clone()).into()).unwrap();
+            world
+                .apply(DataCommand::AdvanceTransfer(restore.id, TransferStep::Copied(Bytes(1))).into())
+                .unwrap();
+        }
+        world.settle("shop/job");
+        let new = replica(&world, "job");
+        assert!(new.id != old.id && new.status.phase == expected, "{is_lost} {saved:?} {is_reset}: {new:?}");
     }
 }
 
