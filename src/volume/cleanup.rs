@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 
 use mill_fsm::level::DATA_ORIGINS;
 use mill_fsm::transfer::{Leftover, LeftoverKind, Transfer, TransferState};
+use mill_fsm::volume::Volume;
 use mill_fsm::{Command, DataCommand};
 use mill_model::volume::FormerRole;
 use mill_model::{Timestamp, TransferId, VolumeId};
@@ -98,6 +99,10 @@ impl Procedure for Removal {
 fn deletion(context: &Context<'_>, id: &VolumeId, stamp: Option<Timestamp>) -> StorageOperation {
     match context.cluster.deletions.get(id) {
         Some(deletion) => StorageOperation::KeepDeleted { stamp, at: deletion.at },
+        // A directory is only forgotten. The files that a restore has taken from it are nowhere else.
+        None if context.cluster.volumes.get(id).is_some_and(Volume::is_host_path) => {
+            StorageOperation::KeepDeleted { stamp, at: context.now }
+        }
         None => StorageOperation::Remove(stamp),
     }
 }
@@ -171,4 +176,53 @@ fn leftover_operations(context: &Context<'_>, leftover: &Leftover) -> Vec<Storag
         .into_iter()
         .chain([StorageOperation::KeepReplaced { stamp: leftover.stamp, at }, discard])
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::time::Duration;
+
+    use mill_fsm::Cluster;
+    use mill_fsm::presence::Presence;
+    use mill_model::{NodeId, Timings};
+
+    use super::*;
+
+    #[test]
+    fn forgotten_directory_keeps_its_replaced_files() {
+        let id: VolumeId = "shop/dir-uploads".parse().unwrap();
+        let directory = Volume {
+            node: NodeId(1),
+            node_name: "node-1".parse().unwrap(),
+            size: None,
+            created_at: Timestamp(1),
+            is_deleted: true,
+            is_stamped: true,
+            copied_at: None,
+            clean_task: None,
+            copied_from: None,
+            data_created_at: None,
+            awaits_mirror: false,
+            owner: None,
+            directory: Some("/srv/uploads".to_owned()),
+            standby: None,
+            backups: Default::default(),
+            disk: None,
+            presence: Presence::Present,
+            fingerprint: None,
+        };
+        let mut cluster = Cluster::default();
+        cluster.volumes.insert(id.clone(), directory);
+        let context = Context {
+            cluster: &cluster,
+            node: NodeId(1),
+            now: Timestamp(2),
+            uptime: Duration::ZERO,
+            timings: &Timings::default(),
+            is_sealed: false,
+            disks: &BTreeMap::new(),
+        };
+        assert!(matches!(deletion(&context, &id, None), StorageOperation::KeepDeleted { .. }));
+    }
 }
