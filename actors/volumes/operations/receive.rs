@@ -187,7 +187,12 @@ async fn read(
     let store = OpenStore::of(&node.cluster(), &drivers.stores, &*drivers.seal).map_err(failed)?;
     match store.run(task, bytes).await {
         Ok(answer) => Ok(answer.data_bytes),
-        Err(error @ StoreError::Full { .. }) => Err(full(volume, &error)),
+        Err(StoreError::Full { reason }) => Err(OperationError::new(
+            ErrorKind::Full(volume.clone()),
+            format!(
+                "{reason}. If {volume} has a size, a larger `--size` makes room for more data and more files"
+            ),
+        )),
         Err(error) => Err(store_failed(error)),
     }
 }
