@@ -32,8 +32,8 @@ pub(crate) struct VolumeFiles {
     in_place: Option<(Stamp, Content)>,
     /// Data that was in place, and whose disk or directory is gone.
     detached: Option<(Stamp, Content)>,
-    /// The stamp of the data that was last missing. Its cleanup may have been before its return.
-    was_detached: Option<Stamp>,
+    /// The stamps of the data that has been missing. Its cleanup may have been before its return.
+    was_detached: Vec<Stamp>,
     incoming: BTreeMap<Stamp, (NewCopy, Content)>,
     retired: BTreeMap<Stamp, Content>,
     /// The sync that each standby copy is from.
@@ -71,7 +71,7 @@ impl VolumeFiles {
     pub(crate) fn detach(&mut self) -> bool {
         let Some(data) = self.in_place.take() else { return false };
         self.detached = Some(data);
-        self.was_detached = Some(data.0);
+        self.was_detached.push(data.0);
         true
     }
 
@@ -181,7 +181,7 @@ impl VolumeFiles {
 
     /// Returns true if there are temporary copies other than those with these stamps.
     pub(crate) fn has_other_copies(&self, stamps: &[Stamp]) -> bool {
-        let retired = self.retired.keys().filter(|stamp| Some(**stamp) != self.was_detached);
+        let retired = self.retired.keys().filter(|stamp| !self.was_detached.contains(stamp));
         self.incoming.keys().chain(retired).any(|other| !stamps.contains(other))
     }
 
