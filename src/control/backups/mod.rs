@@ -116,7 +116,7 @@ pub fn set_of(cluster: &Cluster, id: &VolumeId) -> BTreeSet<VolumeId> {
     set
 }
 
-/// Returns a workload of another project that writes within a directory. It would go on writing to files that a restore has removed.
+/// Returns a workload of another project that writes within a directory. It would keep writing to files that a restore has removed.
 /// The recovery of a lost cluster doesn't wait for it, because both projects may restore the directory.
 pub fn foreign_writer<'a>(cluster: &'a Cluster, id: &VolumeId) -> Option<&'a Workload> {
     let volume = cluster.volumes.get(id).filter(|_| !cluster.recovery.pending.contains(id))?;

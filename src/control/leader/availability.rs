@@ -64,7 +64,7 @@ pub enum Obstacle {
         task: WorkloadName,
         volume: VolumeName,
     },
-    /// A disposable volume can't be given up, because it is used together with this one.
+    /// A disposable volume can't be discarded, because it is used together with this one.
     KeptNeighbour(VolumeName),
     /// The service is stop-first, and its replica may still run on the unreachable node.
     RunsOnce,

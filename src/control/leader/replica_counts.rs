@@ -73,7 +73,7 @@ pub(super) fn reconcile_services(facts: &LeaderInput<'_>, placing: &mut Placer<'
     orphans(facts, &active, decision);
 }
 
-/// Stops the replicas that a reboot has ended for good. The next decision replaces them.
+/// Stops the replicas that a reboot has ended permanently. The next decision replaces them.
 fn stop_interrupted(facts: &LeaderInput<'_>, workload: &Workload, decision: &mut Decision) {
     let replicas =
         facts.cluster.allocs_of(workload).filter(|it| it.is_wanted() && facts.cluster.was_interrupted(it));
