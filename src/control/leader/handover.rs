@@ -16,6 +16,7 @@ use mill_scheduler::{NodeMismatch, Unplaceable, VolumeSite};
 use super::placement::{self, DownNodes, PlacementRequest};
 use super::sidecars::{self, Sidecars};
 use super::stored_target;
+use super::volume_users::deploy_excludes_volume;
 
 /// A node that has data for one new replica.
 pub(super) struct Handover<'a> {
@@ -125,7 +126,7 @@ pub(super) fn pending<'a>(
     }
     let slots = cluster.slots(wanted.workload, container);
     let replicas = target_of_owner(cluster, wanted).map_or(0, |target| target.replicas);
-    let wait = if changes_rules(cluster, &wanted.workload.project) {
+    let wait = if deploy_excludes_volume(cluster, wanted.workload) {
         Wait::ForRoom
     } else {
         Wait::ForRoomAndNeighbours
@@ -197,11 +198,4 @@ fn target_of_owner(cluster: &Cluster, wanted: PlacementRequest<'_>) -> Option<Ta
 
 fn is_disposable(cluster: &Cluster, slot: &Slot<'_>) -> bool {
     slot.volumes.values().all(|(id, _)| cluster.is_disposable(id))
-}
-
-fn changes_rules(cluster: &Cluster, project: &ProjectName) -> bool {
-    cluster.active_deploy(project).is_some_and(|deploy| {
-        let mut services = deploy.target.services.iter();
-        services.any(|new| deploy.before.get(&new.name).is_some_and(|old| old.spec.place != new.place))
-    })
 }

@@ -150,15 +150,34 @@ pub fn excluded_replica_volume<'a>(
     target: &ProjectSpec,
     service: &ServiceSpec,
 ) -> Option<(&'a VolumeId, &'a Volume)> {
+    let last = cluster.last_spec(&target.name)?;
+    let has_new_rules = |new: &ServiceSpec| last.service(&new.name).is_none_or(|old| old.place != new.place);
+    excluded_by_new_rules(cluster, target, service, &has_new_rules)
+}
+
+/// Returns true if the running deploy has such rules, for which it has needed consent.
+pub(super) fn deploy_excludes_volume(cluster: &Cluster, workload: &Workload) -> bool {
+    let Some(deploy) = cluster.active_deploy(&workload.project) else { return false };
+    let Some(service) = deploy.target.service(&workload.name) else { return false };
+    let has_new_rules =
+        |new: &ServiceSpec| deploy.before.get(&new.name).is_some_and(|old| old.spec.place != new.place);
+    excluded_by_new_rules(cluster, &deploy.target, service, &has_new_rules).is_some()
+}
+
+fn excluded_by_new_rules<'a>(
+    cluster: &'a Cluster,
+    target: &ProjectSpec,
+    service: &ServiceSpec,
+    has_new_rules: &dyn Fn(&ServiceSpec) -> bool,
+) -> Option<(&'a VolumeId, &'a Volume)> {
     let replicas = replicas_of(target, service);
     if replicas <= 1 || service.per_node || !service.container.has_anonymous_volumes() {
         return None;
     }
-    let last = cluster.last_spec(&target.name)?;
     let owner = service.container.network_owner().unwrap_or(&service.name);
     let partners =
         target.services.iter().filter(|it| it.container.network_owner().unwrap_or(&it.name) == owner);
-    let changed = partners.filter(|it| last.service(&it.name).is_none_or(|old| old.place != it.place));
+    let changed = partners.filter(|it| has_new_rules(it));
 
     let slots = own_slots(cluster, &target.name, service, replicas);
     let kept = |slot: Slot<'a>| slot.volumes.into_values().find(|(id, _)| !cluster.is_disposable(id));

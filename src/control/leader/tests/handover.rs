@@ -116,6 +116,26 @@ fn rival_leaves_the_volumes_of_stopped_replicas_alone() {
 }
 
 #[test]
+fn new_rule_of_a_rival_gives_no_replica_an_empty_volume() {
+    let mut world = World::new();
+    let shop = |image, place| {
+        let web = ServiceSpec { place, ..service("web", "web", 1, &["db"]) };
+        project("shop", vec![with_volume(image, 2), web], vec![])
+    };
+    world.begin(&shop("v1", vec![]), DeployKind::Deploy);
+    world.settle("shop/db");
+    let first = volumes(&world);
+    world.join(2, 1024, &[]);
+    world.join(3, 1024, &[]);
+
+    let id = world
+        .begin(&shop("v2", vec![Place::ApartFrom { service: "db".parse().unwrap() }]), DeployKind::Deploy);
+    world.settle("shop/db");
+    assert_eq!((world.outcome(id), volumes(&world)), (Outcome::Succeeded, first));
+    assert!(!world.spread("shop/web").contains_key(&1));
+}
+
+#[test]
 fn each_new_rule_that_leaves_a_volume_behind_is_reported() {
     let mut world = World::new();
     let both = |db| project("shop", vec![db, service("web", "web", 1, &[])], vec![]);
