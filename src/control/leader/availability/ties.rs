@@ -87,7 +87,7 @@ impl<'a> Layout<'a> {
         Some(Obstacle::SetUp { task: task.name.clone(), volume: volume.clone() })
     }
 
-    fn tasks(&self, project: &ProjectName) -> Vec<&'a TaskSpec> {
+    pub(super) fn tasks(&self, project: &ProjectName) -> Vec<&'a TaskSpec> {
         if self.planned == Some(project) {
             return self.planned_tasks.iter().collect();
         }

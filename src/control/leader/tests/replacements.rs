@@ -4,7 +4,7 @@ use mill_fsm::backup::SavedBackup;
 use mill_fsm::transfer::{TransferKind, TransferStep};
 use mill_fsm::{Alloc, DataCommand};
 use mill_model::availability::Availability;
-use mill_model::spec::UpdateOrder;
+use mill_model::spec::{Place, UpdateOrder};
 use mill_model::{Ended, Incarnation, ProjectSpec, TaskSpec, Term, VolumeId};
 
 use super::volumes::{mounting, three_nodes};
@@ -228,6 +228,26 @@ fn disposable_volume_that_a_task_mounts_beside_another_does_not_survive() {
     let losses = Layout::new(&world.cluster, &world.down).losses(&voters);
     let obstacles: Vec<Obstacle> = losses.into_iter().map(|loss| loss.obstacle).collect();
     assert_eq!(obstacles, [Obstacle::KeptNeighbour("dumps".parse().unwrap())]);
+}
+
+#[test]
+fn verdict_agrees_with_the_failover_of_a_disposable_volume_that_a_task_reads() {
+    for is_pinned in [false, true] {
+        let web = ServiceSpec { disposable: vec!["/files".to_owned()], ..mounting("web", &["files"], true) };
+        let mut dump = task("dump", "d");
+        dump.container.volumes.clone_from(&web.container.volumes);
+        dump.container.volumes[0].read_only = true;
+        dump.place.extend(is_pinned.then(|| Place::Node { name: "node-1".parse().unwrap() }));
+        let mut world = three_nodes();
+        world.begin(&project("shop", vec![web], vec![dump]), DeployKind::Deploy);
+        world.settle("shop/web");
+
+        let voters = world.cluster.nodes.keys().copied().collect();
+        let survives = Layout::new(&world.cluster, &world.down).losses(&voters).is_empty();
+        world.down.insert(replica(&world, "web").node);
+        world.settle("shop/web");
+        assert_eq!((survives, world.healthy("shop/web").is_empty()), (!is_pinned, is_pinned));
+    }
 }
 
 #[test]
