@@ -1,5 +1,7 @@
 //! Routes with the replicas behind them, for the ingress of a node.
 
+mod handover;
+
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::num::NonZeroU16;
@@ -63,16 +65,11 @@ pub fn table(cluster: &Cluster, rotation: &Rotation) -> IngressTable {
             add_range(&mut table, &service, range, &replicas);
         }
         for published in spec.listen.iter().filter(|published| published.count.is_none()) {
-            table.ports.entry(published.at).or_insert_with(|| {
-                let port_in =
-                    |own: &ServiceSpec| Some(own.listen.iter().find(|own| own.at == published.at)?.port);
-                let replicas =
-                    replicas(cluster, rotation, &service, (published.port, published.at.protocol), port_in);
-                Arc::new(IngressPort { service: service.clone(), published: published.clone(), replicas })
-            });
+            table.ports.entry(published.at).or_insert_with(|| port(cluster, rotation, &service, published));
         }
     }
     guard_early(cluster, rotation, &mut table);
+    handover::bridge(cluster, rotation, &mut table);
     table
 }
 
@@ -124,6 +121,17 @@ fn path(
         auth_replicas: auth_replicas(cluster, rotation, service, route),
         ..IngressPath::new(service.clone(), route.clone(), replicas)
     })
+}
+
+fn port(
+    cluster: &Cluster,
+    rotation: &Rotation,
+    service: &Workload,
+    published: &PublishedPort,
+) -> Arc<IngressPort> {
+    let port_in = |own: &ServiceSpec| Some(own.listen.iter().find(|own| own.at == published.at)?.port);
+    let replicas = replicas(cluster, rotation, service, (published.port, published.at.protocol), port_in);
+    Arc::new(IngressPort { service: service.clone(), published: published.clone(), replicas })
 }
 
 fn auth_replicas(
@@ -289,6 +297,44 @@ mod tests {
             .begin(&project("shop", vec![web, service("job", "broken", 1, &[])], vec![]), DeployKind::Deploy);
         world.settle("shop/web");
         assert_eq!(replicas(&world), before);
+    }
+
+    #[test]
+    fn route_and_port_have_a_replica_while_they_pass_to_another_service() {
+        let at = NodePort { number: 8000.try_into().unwrap(), protocol: Protocol::Tcp };
+        let public = |name: &str, image| ServiceSpec {
+            name: name.parse().unwrap(),
+            listen: vec![PublishedPort::new(at, 80.try_into().unwrap())],
+            ..web(image, 80)
+        };
+        let hidden = ServiceSpec { routes: vec![], ..web("v1", 80) };
+        for (next, owner) in [
+            (vec![public("renamed", "v1")], "shop/renamed"),
+            (vec![hidden.clone(), public("proxy", "proxy")], "shop/proxy"),
+            (vec![hidden, public("proxy", "broken")], "shop/web"),
+        ] {
+            let mut world = World::new();
+            world.fails.push(("broken", mill_model::Failure::Exited { code: 1 }));
+            world.begin(&project("shop", vec![public("web", "v1")], vec![]), DeployKind::Deploy);
+            world.settle("shop/web");
+
+            let id = world.begin(&project("shop", next, vec![]), DeployKind::Deploy);
+            let receiver = |world: &World| {
+                let table = table(&world.cluster, &Rotation::default());
+                let path = table.find("shop.test", "/").unwrap();
+                assert!(!path.replicas.is_empty() && !table.ports[&at].replicas.is_empty(), "{owner}");
+                path.service.to_string()
+            };
+            for _ in 0..100 {
+                world.decide();
+                receiver(&world);
+                world.work();
+                receiver(&world);
+                world.pass(Duration::from_secs(1));
+            }
+            assert!(world.deploy(id).outcome.is_some());
+            assert_eq!(receiver(&world), owner);
+        }
     }
 
     #[test]
