@@ -50,8 +50,26 @@ impl Domain {
 impl Cluster {
     /// Returns true if the cluster keeps the records that a host's clients get.
     pub fn keeps_records_of(&self, host: &str) -> bool {
-        self.domains.contains_key(host)
-            || wildcard_above(host).is_some_and(|it| self.domains.contains_key(&it))
+        self.domain_of(host).is_some()
+    }
+
+    /// Returns the domain whose records a host's clients get: its own, or a wildcard.
+    pub fn domain_of(&self, host: &str) -> Option<(&String, &Domain)> {
+        if let Some(own) = self.domains.get_key_value(host) {
+            return Some(own);
+        }
+        if self.domains.keys().any(|name| hides_from_wildcard(name, host)) {
+            return None;
+        }
+        self.domains.get_key_value(&wildcard_above(host)?)
+    }
+
+    /// Finds a routed host that a wildcard answers for, and that would stop resolving if this name had records.
+    pub fn host_hidden_by(&self, name: &str) -> Option<&str> {
+        let mut hosts = self.routes().into_iter().map(|(_, route)| route.host.as_str());
+        hosts.find(|host| {
+            hides_from_wildcard(name, host) && self.domain_of(host).is_some_and(|(found, _)| found != host)
+        })
     }
 
     pub(crate) fn change_domain(&mut self, name: String, change: DomainChange) -> ApplyResult {
@@ -110,4 +128,9 @@ impl Cluster {
         self.domains.insert(name, new);
         if self.domains.len() > DOMAINS_MAX { Err(Rejected::TooManyDomains) } else { Ok(()) }
     }
+}
+
+/// A wildcard doesn't answer for a host that has a name with records below it (RFC 4592, section 2.2.2).
+fn hides_from_wildcard(name: &str, host: &str) -> bool {
+    name.strip_suffix(host).is_some_and(|labels| labels.ends_with('.'))
 }

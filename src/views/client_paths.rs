@@ -8,7 +8,7 @@ use mill_fsm::domain::Domain;
 use mill_fsm::{Cluster, Node};
 use mill_model::availability::{FailureCause, FailureOutcome, ZoneCause};
 use mill_model::node::public_address;
-use mill_model::route::{ANY_HOST, PublishedPort, wildcard_above};
+use mill_model::route::{ANY_HOST, PublishedPort};
 use mill_model::{NodeName, ServiceSpec};
 
 const FOLLOWS: &str = "unless your DNS provider or load balancer follows the nodes";
@@ -16,7 +16,7 @@ const FOLLOWS: &str = "unless your DNS provider or load balancer follows the nod
 /// Lists the failures after which a service runs, but its clients don't reach it.
 pub(crate) fn causes(cluster: &Cluster, down: &DownNodes, spec: &ServiceSpec) -> Vec<FailureCause> {
     let mut causes = vec![];
-    for (name, domain) in spec.routes.iter().filter_map(|route| domain_of(cluster, &route.host)) {
+    for (name, domain) in spec.routes.iter().filter_map(|route| cluster.domain_of(&route.host)) {
         causes.extend(domain_cause(cluster, down, name, domain));
     }
     for port in &spec.listen {
@@ -41,7 +41,7 @@ pub(crate) fn zone_causes(cluster: &Cluster, down: &DownNodes, spec: &ServiceSpe
             causes.push(ZoneCause { zones, outcome: FailureOutcome::Stops, reason, remedy });
         };
 
-        for (name, domain) in spec.routes.iter().filter_map(|route| domain_of(cluster, &route.host)) {
+        for (name, domain) in spec.routes.iter().filter_map(|route| cluster.domain_of(&route.host)) {
             let mut all = candidates_for_all(cluster, &domain.settings);
             all.retain(|(node, _)| !down.contains(&node.facts.id));
             let lost = || all.iter().filter(|(node, _)| inside.contains(&node.facts.id));
@@ -80,7 +80,7 @@ pub(crate) fn zone_causes(cluster: &Cluster, down: &DownNodes, spec: &ServiceSpe
 pub(crate) fn unknowns(cluster: &Cluster, spec: &ServiceSpec) -> Vec<String> {
     let mut unknown = vec![];
     for host in spec.routes.iter().map(|route| route.host.as_str()).filter(|host| *host != ANY_HOST) {
-        match domain_of(cluster, host) {
+        match cluster.domain_of(host) {
             None => unknown.push(format!(
                 "clients of {host} may be sent to a dead node, {FOLLOWS}; `mill domain add {host}` does"
             )),
@@ -142,10 +142,6 @@ pub(crate) fn domain_problem(cluster: &Cluster, domain: &Domain) -> Option<Strin
     candidates(cluster, settings)
         .is_empty()
         .then(|| "no node has an address that clients can reach".to_owned())
-}
-
-fn domain_of<'a>(cluster: &'a Cluster, host: &str) -> Option<(&'a String, &'a Domain)> {
-    cluster.domains.get_key_value(host).or_else(|| cluster.domains.get_key_value(&wildcard_above(host)?))
 }
 
 fn domain_cause(cluster: &Cluster, down: &DownNodes, name: &str, domain: &Domain) -> Option<FailureCause> {

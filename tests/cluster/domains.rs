@@ -128,6 +128,23 @@ fn records_that_someone_else_has_changed_are_left_alone() {
 }
 
 #[test]
+fn domain_below_a_host_that_relies_on_a_wildcard_is_refused() {
+    run_test(async || {
+        let (_nodes, _, root) = site().await;
+        root.write("compose.yaml", &SITE.replace(NAME, "staging.shop.test"));
+        for line in ["up --yes", "domain add *.shop.test"] {
+            root.expect(line, Exit::Ok).await;
+        }
+
+        let refusal = root.run("domain add *.staging.shop.test").await;
+        assert!(refusal.exit != Exit::Ok && refusal.text.contains("would stop resolving"), "{refusal:?}");
+        for line in ["domain add staging.shop.test", "domain add *.staging.shop.test"] {
+            root.expect(line, Exit::Ok).await;
+        }
+    });
+}
+
+#[test]
 fn named_addresses_are_judged_and_a_leaving_node_waits_for_the_ttl() {
     run_test(async || {
         let (nodes, _, root) = site().await;

@@ -79,6 +79,11 @@ fn check(cluster: &Cluster, request: &DomainRequest) -> Answer<String> {
     if cluster.is_rehearsal {
         return Err(ApiError::new(Code::Conflict, "a rehearsal changes no DNS records"));
     }
+    if let Some(host) = cluster.host_hidden_by(&name) {
+        return Err(ApiError::new(Code::Conflict, format!("{host} would stop resolving"))
+            .because("it relies on a wildcard, and none answers for a name that has records below it")
+            .hint(format!("run `mill domain add {host}` first")));
+    }
     if candidates(cluster, settings).is_empty() {
         return Err(ApiError::new(Code::Conflict, "no node has an address that clients can reach")
             .hint("name the addresses with `--address NODE=IP`"));
