@@ -1,17 +1,18 @@
 //! Lists, deletes and brings back the former data of volumes. Only the node that has a copy knows of it.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
-use mill_actors::backups::store::check_replaceable;
+use mill_actors::backups::store::{check_fits, check_replaceable};
 use mill_api::transfers::{
     ALL_REPLACED, DELETE_REPLACED, REPLACED, REVERT, ReplacedData, RevertRequest, Transfer,
 };
 use mill_api::{ApiError, Code};
 use mill_control::leader::transfers::new_transfer;
-use mill_drivers_storage::volumes::{ReplacedCopy, VolumeError};
+use mill_drivers_storage::volumes::ReplacedCopy;
 use mill_drivers_system::error_chain;
 use mill_fsm::transfer::{TransferKind, TransferStep};
 use mill_fsm::volume_kind::Operation;
@@ -162,9 +163,7 @@ async fn revert(call: Call, id: VolumeId, request: RevertRequest) -> Answer<Tran
     let begin = DataCommand::BeginTransfer(transfer.clone()).into();
     let (cluster, _) =
         server.write(caller, begin, |cluster, _| cluster.transfers.contains_key(&transfer.id)).await?;
-    let stage = |source| {
-        server.backend.drivers().volumes.stage_replaced(source, new_copy(&cluster, &transfer, &source.volume))
-    };
+    let stage = |source| stage(server, &cluster, &transfer, source);
     let staged = try_join_all(sources.iter().map(stage)).await.map(drop);
     let step = match &staged {
         Ok(()) => TransferStep::Copied(Bytes(0)),
@@ -173,6 +172,18 @@ async fn revert(call: Call, id: VolumeId, request: RevertRequest) -> Answer<Tran
     server.propose(caller, DataCommand::AdvanceTransfer(transfer.id, step).into()).await?;
     staged.map_err(|error| failed(&id, "brought back", &error))?;
     Ok(mill_views::transfers::transfer(&server.view(&cluster), &transfer))
+}
+
+async fn stage(
+    server: &Server,
+    cluster: &Cluster,
+    transfer: &mill_fsm::transfer::Transfer,
+    source: &ReplacedCopy,
+) -> io::Result<()> {
+    let copy = new_copy(cluster, transfer, &source.volume);
+    let data =
+        server.backend.drivers().volumes.stage_replaced(source, copy).await.map_err(io::Error::other)?;
+    check_fits(cluster, &source.volume, data).await
 }
 
 /// Returns true if a purge has hidden secrets of the caller. They only return together, so none may be from an earlier use of the name.
@@ -338,7 +349,7 @@ fn describe(server: &Server, copy: &ReplacedCopy) -> ReplacedData {
     }
 }
 
-fn failed(id: &VolumeId, action: &str, error: &VolumeError) -> ApiError {
+fn failed(id: &VolumeId, action: &str, error: &dyn std::error::Error) -> ApiError {
     ApiError::new(Code::Conflict, format!("the replaced data of `{id}` can't be {action}"))
         .because(error_chain(error))
         .hint("try again; `mill doctor` on the volume's node checks its disk")

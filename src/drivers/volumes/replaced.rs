@@ -94,11 +94,13 @@ pub(super) fn list(directory: &Path) -> Vec<ReplacedCopy> {
     found
 }
 
-pub(super) fn stage(point: &Path, at: Timestamp, copy: NewCopy) -> Result<(), VolumeError> {
+/// Returns the directory of the data.
+pub(super) fn stage(point: &Path, at: Timestamp, copy: NewCopy) -> Result<PathBuf, VolumeError> {
     let directory = beside(point, REPLACED, Some(at));
     fs::metadata(&directory).map_err(system("find", &directory))?;
     let file = copies::stage(point, copy)?.with_file_name(SOURCE);
-    files::replace(&file, &[at.0.to_string().as_bytes()]).map_err(system("write", &file))
+    files::replace(&file, &[at.0.to_string().as_bytes()]).map_err(system("write", &file))?;
+    Ok(directory.join("data"))
 }
 
 pub(super) fn is_reverting(point: &Path) -> Result<bool, VolumeError> {

@@ -1,5 +1,7 @@
 //! The interface to the data that an import, a restore, a revert or a deletion has replaced. A node keeps it for a day.
 
+use std::path::PathBuf;
+
 use async_trait::async_trait;
 use mill_model::limits::REPLACED_KEPT_FOR;
 use mill_model::volume::FormerRole;
@@ -22,7 +24,9 @@ pub trait ReplacedCopies {
     async fn replaced(&self) -> Result<Vec<ReplacedCopy>, VolumeError>;
 
     /// As [`super::Volumes::stage`], with the data of a replaced copy. Discarding the new copy leaves the replaced one.
-    async fn stage_replaced(&self, source: &ReplacedCopy, copy: NewCopy) -> Result<(), VolumeError>;
+    ///
+    /// Returns the directory of the data. It is empty for a volume with a size, whose image isn't mounted.
+    async fn stage_replaced(&self, source: &ReplacedCopy, copy: NewCopy) -> Result<PathBuf, VolumeError>;
 
     /// Removes a replaced copy. Fails if it is staged.
     async fn remove_replaced(&self, copy: &ReplacedCopy) -> Result<(), VolumeError>;

@@ -1,7 +1,7 @@
 //! Implements [`ReplacedCopies`] on the node's disk, and frees the space of reclaimable ones.
 
 use std::io::ErrorKind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use async_trait::async_trait;
 use mill_drivers_storage::volumes::{
@@ -37,13 +37,13 @@ impl ReplacedCopies for LocalVolumes {
         files::off_thread(move || replaced::list(&directory)).await.map_err(system("read", &self.directory))
     }
 
-    async fn stage_replaced(&self, source: &ReplacedCopy, copy: NewCopy) -> Result<(), VolumeError> {
+    async fn stage_replaced(&self, source: &ReplacedCopy, copy: NewCopy) -> Result<PathBuf, VolumeError> {
         let volume = self.volume(&source.volume);
         let at = source.replaced_at;
         let turn = volume.turn.lock().await;
-        volume.off_thread(move |point| replaced::stage(point, at, copy)).await?;
+        let data = volume.off_thread(move |point| replaced::stage(point, at, copy)).await?;
         if source.size.is_none() {
-            return Ok(());
+            return Ok(data);
         }
 
         // The image may have given its free space back, and a sparse one loses writes on a full disk. That space comes from
@@ -51,7 +51,8 @@ impl ReplacedCopies for LocalVolumes {
         if let Some(present) = copy.replaces {
             volume.give_back_free_space(&turn, present).await;
         }
-        volume.off_thread(move |point| image_file::fill_holes(&replaced::image(point, at).file)).await
+        volume.off_thread(move |point| image_file::fill_holes(&replaced::image(point, at).file)).await?;
+        Ok(data)
     }
 
     async fn remove_replaced(&self, copy: &ReplacedCopy) -> Result<(), VolumeError> {

@@ -1,5 +1,6 @@
 //! Implements [`ReplacedCopies`] for a node in a test. Its disk never fills up.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -38,8 +39,9 @@ impl ReplacedCopies for FakeVolumes {
         Ok(self.replaced_copies().keys().cloned().collect())
     }
 
-    async fn stage_replaced(&self, source: &ReplacedCopy, copy: NewCopy) -> Result<(), VolumeError> {
+    async fn stage_replaced(&self, source: &ReplacedCopy, copy: NewCopy) -> Result<PathBuf, VolumeError> {
         let directory = self.replaced_copies().get(source).cloned().ok_or(VolumeError::NoData)?;
+        let data = directory.path().to_owned();
         let staged = FakeCopy {
             directory,
             journals: None,
@@ -48,7 +50,7 @@ impl ReplacedCopies for FakeVolumes {
             size: source.size,
         };
         self.copies().insert((source.volume.clone(), Some(copy.stamp)), staged);
-        Ok(())
+        Ok(data)
     }
 
     async fn remove_replaced(&self, copy: &ReplacedCopy) -> Result<(), VolumeError> {
