@@ -367,3 +367,33 @@ fn volume_that_only_one_off_containers_write_is_due_again_after_a_run() {
         }
     });
 }
+
+#[test]
+fn restore_names_a_later_migration_and_revert_an_undone_backup() {
+    const MIGRATED: &str = "services:
+  db: {image: registry.test/db:v1, volumes: ['data:/data']}
+  migrate: {image: registry.test/migrate:v1, depends_on: [db]}
+  web: {image: registry.test/web:v1, depends_on: {migrate: {condition: service_completed_successfully}}}
+volumes: {data: {}}";
+    run_test(async || {
+        let node = only_node().await;
+        let store = tempfile::tempdir().unwrap();
+        set_store(&node.api(), &store).await;
+        node.fakes.containers.script("migrate", Script { ends: Some((secs(1), 0)), ..Script::default() });
+        let client = Client::on_node(&node);
+        client.write("compose.yaml", MIGRATED);
+        for line in ["up", "backup now"] {
+            client.expect(line, Exit::Ok).await;
+        }
+        let warns = async |line: &str| client.expect(line, Exit::Ok).await.contains("warning: the ");
+        assert!(!warns("volume restore data --yes").await);
+        assert!(!warns("volume revert data --yes").await);
+
+        client.write("compose.yaml", &MIGRATED.replace("migrate:v1", "migrate:v2"));
+        client.expect("up", Exit::Ok).await;
+        assert!(warns("volume restore --all --yes").await);
+        assert!(warns("volume restore data --yes").await);
+        client.expect("backup now", Exit::Ok).await;
+        assert!(warns("volume revert data --yes").await);
+    });
+}

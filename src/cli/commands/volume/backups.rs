@@ -17,6 +17,7 @@ use crate::exit::Exit;
 use crate::interactive::logs::{Moment, parse_moment};
 use crate::source::name_args::{VolumeOrAll, VolumeSelection};
 use crate::storage::volumes::backups::stored;
+use crate::storage::volumes::recovery::warn_of_later_tasks;
 use crate::storage::volumes::transfer::{finish, say_secrets};
 use crate::ui::Ui;
 
@@ -135,6 +136,7 @@ pub(super) async fn restore(
     };
     let names: Vec<String> =
         existing.iter().filter(|volume| replaced.contains(&volume.id())).map(name_of).collect();
+    warn_of_later_tasks(ui, api, &id.project, *at).await?;
     if !names.is_empty() {
         let others = if request.together { ", and the others from the same point in time" } else { "" };
         ui.confirm(

@@ -15,6 +15,7 @@ use crate::error::CliError;
 use crate::exit::Exit;
 use crate::interactive::logs::{Moment, parse_moment};
 use crate::source::name_args::{VolumeArg, VolumeOrAll, VolumeSelection};
+use crate::storage::volumes::recovery::warn_of_undone_backup;
 use crate::storage::volumes::transfer::{follow, names};
 use crate::ui::{Align, Table, Terminal, Ui, age, ahead};
 
@@ -131,6 +132,8 @@ pub(super) async fn revert(
     let done = follow(ui, api, id, begun).await?;
     if data.reclaimable.is_some() {
         whole_project::name_remaining(ui, api, id).await?;
+    } else {
+        warn_of_undone_backup(ui, api, id, data.replaced_at).await?;
     }
     ui.answer(&done, |done, _| {
         let what = if done.volumes.len() == 1 { "is reverted to its" } else { "are reverted to their" };

@@ -17,6 +17,7 @@ use crate::deploy::run_state::{self, RunOptions};
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::storage::volumes::backups::stored;
+use crate::storage::volumes::recovery::warn_of_later_tasks;
 use crate::storage::volumes::transfer::{follow, names, request, say_secrets};
 use crate::ui::Ui;
 use crate::ui::stderr::on_stderr;
@@ -39,6 +40,9 @@ impl Restore<'_> {
             return Err(CliError::new(Exit::Failed, message).hint("`mill volume backups` lists the backups"));
         }
         describe(ui, &found, &existing)?;
+        if let Some(oldest) = found.backups.iter().map(|backup| backup.at).min() {
+            warn_of_later_tasks(ui, api, project, oldest).await?;
+        }
         require_nodes(api, &found.backups).await?;
         let held = services_to_stop(api, project, &found.backups).await?;
         if !held.services.is_empty() {

@@ -15,6 +15,7 @@ use mill_model::{NodeName, ProjectName, Timestamp, VolumeId};
 
 use crate::error::CliError;
 use crate::exit::Exit;
+use crate::storage::volumes::recovery::warn_of_undone_backup;
 use crate::storage::volumes::transfer::{follow, names, request};
 use crate::ui::Ui;
 
@@ -42,8 +43,10 @@ pub(super) async fn revert(
         Some(at) => data_at(api, &kept, project, at).await?,
         None => last_deletion(api, project).await?,
     };
+    let mut undone_since = BTreeMap::new();
     for (id, data) in chosen {
         if let Some(data) = &data {
+            undone_since.extend(data.reclaimable.is_none().then(|| (id.clone(), data.replaced_at)));
             describe(ui, &id, data, &kept)?;
         }
         match data.and_then(|data| Some((data.node?, data.id))) {
@@ -90,6 +93,9 @@ pub(super) async fn revert(
     let mut done = vec![];
     for (transfer, id) in begun {
         done.push(follow(ui, api, &id, transfer).await?);
+        if let Some(at) = undone_since.get(&id) {
+            warn_of_undone_backup(ui, api, &id, *at).await?;
+        }
     }
     answer(ui, &done, "reverted")
 }

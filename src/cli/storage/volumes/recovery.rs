@@ -1,10 +1,12 @@
 //! Explains how replaced and deleted data is brought back.
 
 use mill_api::Api;
+use mill_api::allocs::WorkloadKind;
+use mill_api::services::{Service, ServiceState};
 use mill_api::transfers::{REPLACED, Transfer, TransferKind};
 use mill_api::volumes::Volume;
-use mill_model::VolumeId;
 use mill_model::limits::DISK_RECLAIM_PERCENT;
+use mill_model::{ProjectName, Timestamp, VolumeId};
 
 use crate::error::CliError;
 use crate::ui::Ui;
@@ -82,6 +84,46 @@ pub(crate) async fn explain_undo(
         "the previous data is kept for a day: `mill volume revert {id} --to {}` brings it back",
         data.id
     ))
+}
+
+/// Names the tasks whose work a backup of this time lacks, such as a migration. Mill doesn't repeat them, because the restore may
+/// be meant to undo one.
+pub(crate) async fn warn_of_later_tasks(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    project: &ProjectName,
+    saved_at: Timestamp,
+) -> Result<(), CliError> {
+    let is_later = |it: &&Service| {
+        it.workload.project == *project
+            && it.kind == WorkloadKind::Task
+            && it.state == ServiceState::Done
+            && it.schedule.is_none()
+            && it.deployed_at > saved_at
+    };
+    for Service { workload, deployed_at, .. } in api.services().await?.iter().filter(is_later) {
+        ui.say(&format!(
+            "warning: the backup lacks the work of the task {workload} from {deployed_at}. After the restore, \
+             `mill run {workload}` repeats it, and `mill rollback` returns to an earlier version"
+        ))?;
+    }
+    Ok(())
+}
+
+/// Warns if the latest backup of a volume has data that a revert has undone. A lost cluster would return with that.
+pub(crate) async fn warn_of_undone_backup(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    id: &VolumeId,
+    reverted_to: Timestamp,
+) -> Result<(), CliError> {
+    // The revert has succeeded, whatever this finds.
+    let volumes = api.volumes().await.unwrap_or_default();
+    let last_at = volumes.iter().find(|it| it.id() == *id).and_then(|it| it.backup.as_ref()?.last_at);
+    if last_at.is_none_or(|at| at <= reverted_to) {
+        return Ok(());
+    }
+    ui.say(&format!("warning: the latest backup of {id} has the data that was just replaced. Run `mill volume backup {id}`"))
 }
 
 /// Warns if a restore or an import has filled an anonymous volume that no replica has. Several replicas get new volumes when their
