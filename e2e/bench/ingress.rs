@@ -1,6 +1,6 @@
-//! Requests through the ingress, beside nginx, HAProxy and Caddy as proxies before the same replica.
+//! Requests through the ingress, beside nginx, HAProxy, Caddy and Traefik as proxies before the same replica.
 //!
-//! Published TCP ports carry the same HTTP requests, beside nginx's stream module and HAProxy's TCP mode.
+//! Published TCP ports carry the same HTTP requests, beside nginx's stream module and the TCP modes of HAProxy and Traefik.
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -100,14 +100,16 @@ struct Peer {
     name: &'static str,
     /// The path of its config file is added.
     command: &'static [&'static str],
+    file: &'static str,
     config: &'static str,
     ports: Ports,
 }
 
-const PEERS: [Peer; 3] = [
+const PEERS: [Peer; 4] = [
     Peer {
         name: "nginx",
         command: &["nginx", "-e", "stderr", "-c"],
+        file: "nginx.conf",
         config: "daemon off; worker_processes auto; pid FOLDER/nginx.pid;
 load_module /usr/lib/nginx/modules/ngx_stream_module.so;
 events { worker_connections 4096; }
@@ -131,6 +133,7 @@ http {
     Peer {
         name: "HAProxy",
         command: &["haproxy", "-db", "-f"],
+        file: "haproxy.cfg",
         config: "global
   maxconn 1024
 defaults
@@ -154,6 +157,7 @@ listen web
     Peer {
         name: "Caddy",
         command: &["caddy", "run", "--adapter", "caddyfile", "--config"],
+        file: "Caddyfile",
         config: "{
   admin off
   auto_https off
@@ -175,6 +179,30 @@ https://:18445 {
 }
 ",
         ports: Ports { http: 18_082, https: 18_445, tcp: None },
+    },
+    Peer {
+        name: "Traefik",
+        command: &["traefik", "--configFile"],
+        file: "traefik.yaml",
+        // The file has both the static and the dynamic configuration.
+        config: "global: {checkNewVersion: false, sendAnonymousUsage: false}
+providers: {file: {filename: FOLDER/traefik.yaml}}
+serversTransport: {maxIdleConnsPerHost: 320}
+entryPoints:
+  plain: {address: '127.0.0.1:18083'}
+  secure: {address: '127.0.0.1:18446'}
+  published: {address: '127.0.0.1:18003'}
+http:
+  routers:
+    plain: {entryPoints: [plain], rule: 'PathPrefix(`/`)', service: web}
+    secure: {entryPoints: [secure], rule: 'PathPrefix(`/`)', service: web, tls: {}}
+  services: {web: {loadBalancer: {servers: [{url: 'http://WEB'}]}}}
+tcp:
+  routers: {published: {entryPoints: [published], rule: 'HostSNI(`*`)', service: web}}
+  services: {web: {loadBalancer: {servers: [{address: 'WEB'}]}}}
+tls: {stores: {default: {defaultCertificate: {certFile: FOLDER/both.pem, keyFile: FOLDER/both.pem}}}}
+",
+        ports: Ports { http: 18_083, https: 18_446, tcp: Some(18_003) },
     },
 ];
 
@@ -288,7 +316,7 @@ impl Protocol {
 
 impl Peer {
     fn start(&self, folder: &Path, replica: SocketAddr) -> Result<Running, Failed> {
-        let file = folder.join(format!("{}.conf", self.name));
+        let file = folder.join(self.file);
         let config =
             self.config.replace("WEB", &replica.to_string()).replace("FOLDER", &folder.to_string_lossy());
         fs::write(&file, config).or_fail(file.display())?;

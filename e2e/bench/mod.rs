@@ -27,13 +27,13 @@ mod logs;
 mod mesh;
 mod mirror;
 mod network;
+mod orchestrators;
 mod peers;
 mod requests;
 mod scale;
 mod services;
 mod sockets;
 mod start;
-mod swarm;
 mod tasks;
 mod writes;
 
@@ -58,7 +58,7 @@ pub const BENCHES: &[Scenario] = &[
     Scenario { name: "bench_backup_pause", setup: ScenarioSetup::Guest(backup_pause::beside_a_copy) },
     Scenario { name: "bench_mirror", setup: ScenarioSetup::Guests(mirror::run) },
     Scenario { name: "bench_cluster", setup: ScenarioSetup::Machine(cluster::run) },
-    Scenario { name: "bench_swarm", setup: ScenarioSetup::Machine(swarm::compare) },
+    Scenario { name: "bench_orchestrators", setup: ScenarioSetup::Machine(orchestrators::compare) },
     Scenario { name: "bench_network", setup: ScenarioSetup::Machine(network::beside_docker) },
     Scenario { name: "bench_edit", setup: ScenarioSetup::Machine(edit::beside_docker) },
     Scenario { name: "bench_adoption", setup: ScenarioSetup::Machine(adoption::downtime) },

@@ -99,6 +99,9 @@ const ACTIONLINT: &str = "1.7.12";
 /// Pinned version of Docker Compose, for a machine without one. Debian 12 has only version 1.
 const COMPOSE: &str = "5.5.1";
 
+/// Pinned versions of the peers that Debian lacks.
+const PEERS_FROM_CONDA: [(&str, &str); 2] = [("nomad", "1.11.3"), ("traefik", "3.7.1")];
+
 /// Number of attempts to run apt-get while another process holds its lock, and the pause between them.
 const ATTEMPTS: usize = 30;
 const BETWEEN_ATTEMPTS: Duration = Duration::from_secs(5);
@@ -337,6 +340,16 @@ pub(crate) fn path_with_compose(house: &Workspace) -> Result<Option<String>, Com
     }
     let programs = from_conda(house, &format!("compose-{COMPOSE}"), &[format!("docker-compose={COMPOSE}")])?;
     Ok(programs.map(|programs| format!("{}:{}", programs.display(), env::var("PATH").unwrap_or_default())))
+}
+
+/// Returns the directories of the peers that come from conda-forge. The machine's own are preferred.
+pub(crate) fn peers_from_conda(house: &Workspace) -> Result<Vec<PathBuf>, CommandError> {
+    let mut directories = vec![];
+    for (name, version) in PEERS_FROM_CONDA.into_iter().filter(|(name, _)| !is_there(name)) {
+        let programs = from_conda(house, &format!("{name}-{version}"), &[format!("{name}={version}")])?;
+        directories.push(programs.ok_or(CommandError::NoMicromamba { program: name })?);
+    }
+    Ok(directories)
 }
 
 /// cargo-deny, ours or the machine's.

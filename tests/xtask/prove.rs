@@ -1,5 +1,6 @@
 //! Runs the tests: `cargo prove`, the checks that CI adds, and the long run.
 
+use std::env;
 use std::process::ExitCode;
 use std::time::Instant;
 
@@ -215,7 +216,15 @@ pub(crate) fn bench(house: &Workspace, names: &[&str]) -> Result<ExitCode, Comma
     house.build_for_scenarios()?;
     house.release_build().run()?;
     let names = names.iter().map(|name| format!("bench_{}", name.trim_start_matches("bench_")));
-    Ok(code(runner(house, Profile::Release, "bench")?.args(["--long"]).args(names).status()?.success()))
+    Ok(code(bench_runner(house)?.args(names).status()?.success()))
+}
+
+fn bench_runner(house: &Workspace) -> Result<Shell, CommandError> {
+    let mut path = install::path_with_compose(house)?.unwrap_or_else(|| env::var("PATH").unwrap_or_default());
+    for directory in install::peers_from_conda(house)? {
+        path = format!("{path}:{}", directory.display());
+    }
+    Ok(runner(house, Profile::Release, "bench")?.env("PATH", &path).args(["--long"]))
 }
 
 /// Measures the release build beside its peers, then single parts of Mill by the examples of their crates.
@@ -223,7 +232,7 @@ fn benches(house: &Workspace) -> Result<Outcome, CommandError> {
     install::for_peers()?;
     house.build_for_scenarios()?;
     house.release_build().run()?;
-    runner(house, Profile::Release, "bench")?.args(["--long"]).run()?;
+    bench_runner(house)?.run()?;
     let example = |package: &str, name: &str| {
         let cargo = house.cargo().args(["run", "--locked", "--quiet", "--release", "--package"]);
         cargo.args([package, "--example", name, "--", "--long"])

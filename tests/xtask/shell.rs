@@ -16,19 +16,39 @@ pub(crate) enum CommandError {
     /// It doesn't know where it is.
     Lost,
     /// A program couldn't be started.
-    CantRun { program: String, source: io::Error },
+    CantRun {
+        program: String,
+        source: io::Error,
+    },
     /// A program ended with an error.
-    Ended { program: String, status: ExitStatus },
+    Ended {
+        program: String,
+        status: ExitStatus,
+    },
     /// A file or directory couldn't be read or written.
-    File { path: PathBuf, source: io::Error },
+    File {
+        path: PathBuf,
+        source: io::Error,
+    },
     /// Only root may do this.
     NotRoot,
     /// Programs are missing, and there is no apt-get to install them.
-    NoPackages { programs: Vec<&'static str> },
+    NoPackages {
+        programs: Vec<&'static str>,
+    },
+    NoMicromamba {
+        program: &'static str,
+    },
     /// Something didn't come up; its log may say why.
-    NotUp { what: &'static str, log: PathBuf },
+    NotUp {
+        what: &'static str,
+        log: PathBuf,
+    },
     /// A demo's answer wasn't what it should be.
-    Unexpected { what: &'static str, seen: String },
+    Unexpected {
+        what: &'static str,
+        seen: String,
+    },
 }
 
 impl fmt::Display for CommandError {
@@ -42,6 +62,9 @@ impl fmt::Display for CommandError {
             Self::NotRoot => f.write_str("this needs root: containers, namespaces and packages are root's"),
             Self::NoPackages { programs } => {
                 write!(f, "missing, and there is no apt-get to install them: {}", programs.join(", "))
+            }
+            Self::NoMicromamba { program } => {
+                write!(f, "{program} is missing. Install it, or micromamba, which gets it from conda-forge")
             }
             Self::NotUp { what, log } => write!(f, "{what} didn't come up; see {}", log.display()),
             Self::Unexpected { what, seen } => write!(f, "expected {what}, saw: {seen}"),
