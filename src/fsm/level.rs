@@ -331,6 +331,9 @@ pub const REPLACEMENTS: u32 = 29;
 /// The first level at which a new service must become healthy if it takes the route or the port of another.
 pub(crate) const ROUTE_SUCCESSORS: u32 = 29;
 
+/// The first level at which a deploy that has waited keeps services as they are when it begins.
+pub(crate) const LATE_KEPT_SERVICES: u32 = 29;
+
 /// The first level at which a replica can hold a lease. Nodes below it would let it run on without one.
 pub const LEASES: u32 = 29;
 

@@ -149,6 +149,7 @@ impl Cluster {
         self.release_layers(&project);
         self.record_storage(&project);
         self.forget_old_deploys(&project);
+        self.update_kept_services(&project);
         self.start_next(&project);
         self.prune_runnables();
         self.prune_secrets();

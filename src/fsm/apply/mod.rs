@@ -14,6 +14,7 @@ mod disposable;
 mod due_tasks;
 mod images;
 mod join_uses;
+mod kept_services;
 mod keys;
 mod maintenance;
 mod mirror_changes;

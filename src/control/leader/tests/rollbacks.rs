@@ -74,3 +74,28 @@ fn undeploy_during_an_update_does_not_start_the_old_version() {
     assert_eq!(world.outcome(down), Outcome::Succeeded);
     assert_eq!(world.cluster.allocs.values().map(|alloc| alloc.is_live()).collect::<Vec<_>>(), [false; 2]);
 }
+
+#[test]
+fn queued_deploy_keeps_a_service_as_the_deploy_before_it_has_left_it() {
+    for (image, guessed, expected) in [("broken", "broken", "v1"), ("v2", "v1", "v2")] {
+        let mut world = World::new();
+        world.fails.push(("broken", Failure::Exited { code: 1 }));
+        let shop = |web, api| {
+            project("shop", vec![service("web", web, 1, &[]), service("api", api, 1, &[])], vec![])
+        };
+        world.begin(&shop("v1", "a1"), DeployKind::Deploy);
+        world.settle("shop/web");
+
+        world.begin(&shop(image, "a1"), DeployKind::Deploy);
+        let change = mill_fsm::ProjectChange {
+            deploy: mill_fsm::NewDeploy::new(DeployKind::Deploy, shop(guessed, "a2"), "test"),
+            base_revision: None,
+            kept: ["web".parse().unwrap()].into(),
+            secrets: vec![],
+            origin: None,
+        };
+        world.apply(Command::ApplyProject(change.into())).unwrap();
+        world.settle("shop/web");
+        assert_eq!([world.images("shop/web"), world.images("shop/api")], [[expected], ["a2"]]);
+    }
+}
