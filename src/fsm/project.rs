@@ -162,7 +162,13 @@ impl Project {
         let good = |past: &&DeployRecord| {
             past.outcome == Outcome::Succeeded && past.is_release() && !past.target.services.is_empty()
         };
-        self.history.iter().rev().filter(good).find(|past| !self.is(&past.target))
+        let releases = || self.history.iter().rev().filter(good);
+        // Routes and other settings aren't part of a service's version.
+        let newest = &releases().next()?.target;
+        let has_other_settings = |target: &ProjectSpec| {
+            target.services.iter().any(|spec| newest.service(&spec.name) != Some(spec))
+        };
+        releases().find(|past| !self.is(&past.target) || has_other_settings(&past.target))
     }
 
     /// Returns the number of replicas that a service had before it was scaled to 0.

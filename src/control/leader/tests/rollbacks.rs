@@ -94,8 +94,21 @@ fn queued_deploy_keeps_a_service_as_the_deploy_before_it_has_left_it() {
             secrets: vec![],
             origin: None,
         };
-        world.apply(Command::ApplyProject(change.into())).unwrap();
+        world.apply(Command::ApplyProject(Box::new(change))).unwrap();
         world.settle("shop/web");
         assert_eq!([world.images("shop/web"), world.images("shop/api")], [[expected], ["a2"]]);
     }
+}
+
+#[test]
+fn rollback_returns_to_a_release_that_differs_only_in_a_route() {
+    let mut world = World::new();
+    let ids = [("v1", "a.test"), ("v2", "a.test"), ("v2", "b.test")].map(|(image, host)| {
+        let routes = vec![mill_model::spec::Route::new(host, "/", 80.try_into().unwrap())];
+        let web = ServiceSpec { routes, ..service("web", image, 1, &[]) };
+        let id = world.begin(&project("shop", vec![web], vec![]), DeployKind::Deploy);
+        world.settle("shop/web");
+        id
+    });
+    assert_eq!(world.cluster.projects.values().next().unwrap().rollback_target().unwrap().deploy, ids[1]);
 }
