@@ -206,7 +206,13 @@ impl<'a> DeployContext<'a, '_, '_> {
         if let Some(reason) = self.must_turn_back(step, update).or_else(failure) {
             return self.advance(step, StepState::RollingBack, Some(reason));
         }
-        if rollouts.is_done() {
+        // A service may be deployed before its nodes exist, but not in the place of one that runs.
+        let is_successor = step.change == Change::Create
+            && self
+                .deploy
+                .service(&step.name)
+                .is_some_and(|it| self.deploy.predecessors(it).next().is_some());
+        if rollouts.is_done() && !(is_successor && rollouts.has_no_node()) {
             return self.advance(step, StepState::Done, None);
         }
         let cause = RolloutCause { deploy: self.deploy.id, old: StopReason::Replaced };

@@ -85,6 +85,10 @@ impl<'a> NodeRollouts<'a> {
         self.strays.is_empty() && self.rollouts.values().all(|rollout| rollout.next() == RolloutStatus::Done)
     }
 
+    pub(super) fn has_no_node(&self) -> bool {
+        self.rollouts.is_empty()
+    }
+
     /// The reason for which the version has failed on a node.
     pub(super) fn failure(&self) -> Option<StepReason> {
         self.rollouts.values().find_map(|rollout| match rollout.next() {

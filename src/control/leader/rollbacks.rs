@@ -80,7 +80,7 @@ impl DeployContext<'_, '_, '_> {
                 _ if is_late => self.give_up(step, None),
                 _ => {
                     self.decision.wake_at(deadline);
-                    rollouts.carry_out(cause, self.placing, self.decision);
+                    rollouts.keeping_strays().carry_out(cause, self.placing, self.decision);
                 }
             }
             return;

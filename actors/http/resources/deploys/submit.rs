@@ -321,7 +321,21 @@ impl PreparedDeploy {
     }
 }
 
+/// A global service that no node suits has no replicas, so its deploy succeeds.
+fn note_services_without_nodes(server: &Server, cluster: &Cluster, target: &ProjectSpec, notes: &mut Notes) {
+    for service in target.services.iter().filter(|service| service.replicas > 0) {
+        if mill_control::leader::replicas_of(cluster, &server.down(), service) == Some(0) {
+            notes.entry(service.name.clone()).or_default().push(Warning::new(
+                WarningCode::Other,
+                "it runs on each node that suits it, and none does",
+                "check its placement rules and its reservations; `mill nodes` lists the nodes",
+            ));
+        }
+    }
+}
+
 async fn note_risks(server: &Server, cluster: &Cluster, target: &ProjectSpec, notes: &mut Notes) {
+    note_services_without_nodes(server, cluster, target, notes);
     node_data::note_missing(server, cluster, target, notes).await;
     node_data::note_unclaimed(server, cluster, target, notes).await;
     let unused = image_settings::unused(server, cluster, target).await;

@@ -83,3 +83,25 @@ fn old_replicas_stay_if_the_new_version_suits_no_node_or_fails_on_its_own() {
         assert_eq!((world.settle("shop/agent"), world.outcome(id)), (3, Outcome::Failed), "{image}");
     }
 }
+
+#[test]
+fn successor_without_a_node_fails_and_a_rollback_to_other_nodes_keeps_a_replica() {
+    let on = |name, logs: &str| {
+        let place = vec![Place::Label { label: "logs".into(), is: logs.into() }];
+        ServiceSpec { per_node: true, place, ..service(name, "a1", 1, &[]) }
+    };
+    let broken = service("web", "broken", 1, &["agent"]);
+    for next in [vec![on("renamed", "nowhere")], vec![on("agent", "new"), broken]] {
+        let mut world = World::new();
+        world.fails.push(("broken", Failure::Exited { code: 1 }));
+        world.join(2, 1024, &[("logs", "old")]);
+        world.join(3, 1024, &[("logs", "new")]);
+        world.begin(&project("shop", vec![on("agent", "old")], vec![]), DeployKind::Deploy);
+        world.settle("shop/agent");
+
+        let id = world.begin(&project("shop", next, vec![]), DeployKind::Deploy);
+        assert_eq!(world.settle("shop/agent"), 1);
+        world.pass(defaults::UPDATE_DEADLINE);
+        assert_eq!((world.settle("shop/agent"), world.outcome(id)), (1, Outcome::Failed));
+    }
+}
