@@ -330,6 +330,7 @@ impl Cluster {
         for id in &ids {
             let users: Vec<_> = self.volume_users(id).map(|(user, _)| user.clone()).collect();
             self.fence_users(&users)?;
+            self.forget_recent_crashes(&users);
             if let Some(volume) = self.volumes.get_mut(id) {
                 volume.node = node;
                 volume.node_name = node_name.clone();

@@ -5,6 +5,8 @@
 //!   placed as completed, and no node starts it. So it follows its volumes, and everything that counts replicas sees it.
 //! - A replica with dependencies is placed at once, and only its start waits. No other replica can take its room meanwhile.
 
+use std::time::Duration;
+
 use mill_model::{AllocId, Ended, Failure, Phase, VolumeId};
 
 use crate::alloc::{Alloc, StopReason};
@@ -12,6 +14,9 @@ use crate::cluster::Cluster;
 use crate::command::CommandOutput;
 use crate::deploy::StepState;
 use crate::level::{REPLACEMENTS, RESTORED_COMPLETIONS};
+
+/// Longest time from the failure of a primary's disk, which ends its services, until its mirror has taken over.
+const TAKEOVER_TIME_MAX: Duration = Duration::from_secs(2 * 60);
 
 impl Cluster {
     pub(super) fn prepare_replacement(&self, new: &mut Alloc) {
@@ -63,6 +68,17 @@ impl Cluster {
         for id in users {
             if let Some(user) = self.allocs.get(id).filter(|user| user.stop == Some(StopReason::Replaced)) {
                 self.put_alloc(Alloc { completion: self.completion_to_keep(user), ..user.as_ref().clone() });
+            }
+        }
+    }
+
+    /// Lets the replicas run again that have crashed just before their mirror took over. The same failure has ended them.
+    pub(super) fn forget_recent_crashes(&mut self, users: &[Alloc]) {
+        for user in users.iter().filter_map(|user| self.allocs.get(&user.id)).cloned().collect::<Vec<_>>() {
+            let is_recent_crash =
+                |end: &Ended| end.failure.is_some() && self.time.since(end.at) < TAKEOVER_TIME_MAX;
+            if user.completion.as_ref().is_some_and(is_recent_crash) {
+                self.put_alloc(Alloc { completion: None, ..user.as_ref().clone() });
             }
         }
     }

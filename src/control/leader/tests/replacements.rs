@@ -33,7 +33,7 @@ pub(super) fn complete(world: &mut World, service: &str) {
     complete_with(world, service, None);
 }
 
-fn complete_with(world: &mut World, service: &str, failure: Option<Failure>) {
+pub(super) fn complete_with(world: &mut World, service: &str, failure: Option<Failure>) {
     let alloc = replica(world, service);
     let end = Ended { incarnation: Incarnation(1), failure, at: world.now, code: Some(0), overdue: false };
     let revision = alloc.status.revision + 1;
