@@ -59,9 +59,16 @@ pub(super) fn warnings(
     change: &ProjectChange,
 ) -> Vec<Warning> {
     let NewDeploy { target, kind, .. } = &change.deploy;
+    // The plan of a new config has this warning already.
+    let mut warnings = vec![];
+    if matches!(kind, DeployKind::Rollback { .. } | DeployKind::Scale { .. })
+        && let Some((user, warning)) = super::mirrors::displaced_mirror(cluster, &server.down(), target)
+    {
+        warnings.push(warning.about(&user));
+    }
     if !matches!(kind, DeployKind::Rollback { .. } | DeployKind::RunState { .. } | DeployKind::Restart { .. })
     {
-        return vec![];
+        return warnings;
     }
 
     let steps = cluster.preview(target, kind.clone(), &change.kept);
@@ -89,7 +96,8 @@ pub(super) fn warnings(
             )
         }
     };
-    breaches.into_iter().map(warning).collect()
+    warnings.extend(breaches.into_iter().map(warning));
+    warnings
 }
 
 struct Breach {
@@ -223,18 +231,32 @@ fn refuse_mirrored_standby(target: &ProjectSpec) -> Result<(), ApiError> {
 
 fn with_present_requirements(cluster: &Cluster, target: &Arc<ProjectSpec>) -> Arc<ProjectSpec> {
     let mut target = Arc::clone(target);
-    for present in cluster.last_spec(&target.name).into_iter().flat_map(|spec| spec.services) {
-        if present.requires_high_availability()
-            && let Some(service) =
-                Arc::make_mut(&mut target).services.iter_mut().find(|it| it.name == present.name)
-        {
-            service.availability = present.availability;
+    let Some(present) = cluster.last_spec(&target.name) else { return target };
+    for service in &mut Arc::make_mut(&mut target).services {
+        if let Some(required) = present_requirement(&present, service) {
+            service.availability = Some(required);
         }
     }
     if cluster.level >= LEASES && target.services.iter().any(ServiceSpec::requires_high_availability) {
         mill_control::leases::assign(Arc::make_mut(&mut target));
     }
     target
+}
+
+/// A service that the project has lost since gets the requirement of the one that has its volume, or that of the whole project.
+fn present_requirement(present: &ProjectSpec, earlier: &ServiceSpec) -> Option<Availability> {
+    let mut required = present.services.iter().filter(|service| service.requires_high_availability());
+    if present.service(&earlier.name).is_some() {
+        return required.find(|service| service.name == earlier.name)?.availability;
+    }
+
+    let has_its_volume = |service: &ServiceSpec| {
+        let mut volumes = service.container.persistent_volumes();
+        volumes.any(|mount| earlier.container.persistent_volumes().any(|own| own.name == mount.name))
+    };
+    let is_of_project =
+        earlier.availability.is_none() && present.services.iter().all(|it| it.availability.is_some());
+    required.find(|service| is_of_project || has_its_volume(service))?.availability
 }
 
 fn describe(FailureCause { nodes, reason, remedy, .. }: FailureCause) -> Breach {
@@ -265,5 +287,31 @@ fn note_unused_disposables(target: &ProjectSpec, notes: &mut Notes) {
                 "write the path at which the volume is mounted; a bind mount can't be disposable",
             ));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn renamed_service_keeps_the_requirement_of_its_volume() {
+        let parse = |text: &str| {
+            let source = mill_config::Source { file: "", text, default_project: Some("shop") };
+            mill_config::parse(&source).unwrap().spec
+        };
+        let earlier = parse(
+            r#"service "db" { image "db:1"; volume "data" path="/data"; }; service "worker" { image "worker:1"; }"#,
+        );
+        let mut present = earlier.clone();
+        present.services[0].name = "postgres".parse().unwrap();
+        present.services[1].name = "web".parse().unwrap();
+        let requirements =
+            |present: &ProjectSpec| [0, 1].map(|at| present_requirement(present, &earlier.services[at]));
+
+        present.services[0].availability = Some(Availability::High);
+        assert_eq!(requirements(&present), [Some(Availability::High), None]);
+        present.services[1].availability = Some(Availability::High);
+        assert_eq!(requirements(&present), [Some(Availability::High); 2]);
     }
 }

@@ -151,7 +151,7 @@ fn mirrors_apart<'a>(cluster: &Cluster, target: &'a ProjectSpec) -> Option<(&'a 
 }
 
 /// Warns of a mirror whose node no longer suits its services, as after a new constraint or a larger reservation.
-fn displaced_mirror(
+pub(super) fn displaced_mirror(
     cluster: &Cluster,
     down: &DownNodes,
     target: &ProjectSpec,
