@@ -104,17 +104,21 @@ fn successor(view: &View<'_>, mirror: &Mirror, id: &VolumeId) -> Option<Result<N
     let cluster = view.cluster;
     let present = mirror.pair.secondary?;
     let planned = mirror.plan.secondary.filter(|node| *node != present);
-    if planned.is_none() && !cluster.nodes.get(&present)?.drains_volumes() {
-        return None;
+    let is_drained = cluster.nodes.get(&present)?.drains_volumes();
+    let group = group_of(cluster, id);
+    let choose =
+        || choose_successor(cluster, &view.down, (&id.project, &group), |node| !mirror.pair.has(node));
+    if planned.is_none() && !is_drained {
+        // The leader plans this move only after the deploy that causes it, and `mill up` looks at once.
+        let is_unsuitable = !view.down.contains(&present)
+            && !cluster.nodes.get(&present)?.drains
+            && cluster.active_deploy(&id.project).is_none()
+            && choose_secondary(cluster, &view.down, (&id.project, &group), |node| node == present).is_err();
+        return if is_unsuitable { choose().ok().map(Ok) } else { None };
     }
     if is_away(cluster, &view.down, mirror.pair.primary) {
         return Some(Err(format!("{} is down", cluster.volumes.get(id)?.node_name)));
     }
-    let choose = || {
-        choose_successor(cluster, &view.down, (&id.project, &group_of(cluster, id)), |node| {
-            !mirror.pair.has(node)
-        })
-    };
     Some(planned.map_or_else(choose, Ok))
 }
 

@@ -90,7 +90,8 @@ pub(crate) async fn wait(
         let is_stalled = changed_at.elapsed() >= stalled_after;
         match list().await {
             Ok(mut volumes) => {
-                volumes.retain(|it| is_meant(it) && it.mirror.as_ref().is_some_and(|mirror| !mirror.in_sync));
+                let is_due = |mirror: &MirrorStatus| !mirror.in_sync || mirror.moving_to.is_some();
+                volumes.retain(|it| is_meant(it) && it.mirror.as_ref().is_some_and(is_due));
                 let is_advancing = |it: &&Volume| it.mirror.as_ref().is_some_and(|it| it.problem.is_none());
                 let Some(next) = volumes.iter().find(is_advancing) else { return Ok(volumes) };
                 if is_stalled {
@@ -114,6 +115,9 @@ pub(crate) async fn wait(
 pub(crate) fn describe(volume: &Volume) -> String {
     match &volume.mirror {
         Some(MirrorStatus { problem: Some(problem), .. }) => problem.clone(),
+        Some(MirrorStatus { in_sync: true, moving_to: Some(node), .. }) => {
+            format!("its mirror moves to {node}")
+        }
         Some(MirrorStatus { node: Some(node), copied_percent: Some(percent), .. }) => {
             format!("its mirror on {node} is {percent}% copied")
         }
@@ -156,6 +160,14 @@ mod tests {
             screen.talk(),
             "waiting for shop/db-data: its mirror is being prepared\nwaiting for shop/db-data: its mirror on two is 40% copied\n"
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn mirror_that_is_about_to_move_is_awaited() {
+        let mut screen = Screen::default();
+        let moving = MirrorStatus { moving_to: Some("three".parse().unwrap()), ..copied(100) };
+        assert_eq!(wait_for(&mut screen, &[moving, copied(100)]).await, 0);
+        assert_eq!(screen.talk(), "waiting for shop/db-data: its mirror moves to three\n");
     }
 
     #[tokio::test(start_paused = true)]
