@@ -12,7 +12,7 @@ use mill_fsm::{Cluster, Step};
 use mill_model::availability::{FailureCause, FailureOutcome, Verdict};
 use mill_model::limits::IMAGE_COPIES;
 use mill_model::spec::pinned_node;
-use mill_model::{ProjectName, ProjectSpec, ServiceSpec, VolumeId, Workload};
+use mill_model::{Bytes, ProjectName, ProjectSpec, ServiceSpec, VolumeId, Workload};
 use mill_scheduler::Unplaceable;
 
 pub use self::zones::broken_in_zones;
@@ -38,8 +38,20 @@ pub fn verdicts(view: &View<'_>) -> Vec<Verdict> {
                 image.registry, image.repository
             )
         }));
+        verdict.unknown.extend(full_secondaries(view.cluster, &verdict.project));
     }
     verdicts
+}
+
+/// A mirror has its space, but a container needs some too.
+fn full_secondaries(cluster: &Cluster, project: &ProjectName) -> BTreeSet<String> {
+    let own = cluster.mirrors.values().filter(|mirror| mirror.project == *project);
+    let nodes = own.filter_map(|mirror| cluster.nodes.get(&mirror.pair.secondary?));
+    let full = nodes.filter(|node| node.volume_room == Some(Bytes(0)));
+    full.map(|node| {
+        format!("the disk of {} may be too full to start the services of its mirror", node.facts.name)
+    })
+    .collect()
 }
 
 /// Returns the verdict on a project after a deploy. Nodes that are down count as up, so that an outage blocks no deploy.

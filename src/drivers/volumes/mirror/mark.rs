@@ -63,6 +63,7 @@ impl Mark {
         {
             stamp::set_mirrored(point, stamp, false)?;
         }
+        super::spare_directory::remove(point)?;
         files::remove(&path(point))?;
         files::sync(point.parent().unwrap_or(point))
     }

@@ -23,6 +23,7 @@
 mod device;
 mod flush_bypass;
 pub(super) mod mark;
+pub(crate) mod spare_directory;
 mod users;
 
 use std::io;

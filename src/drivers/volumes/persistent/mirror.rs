@@ -363,6 +363,11 @@ fn create_image(point: &Path, copy: &MirrorCopy) -> Result<bool, VolumeError> {
         Mark::of(copy, MirrorEpoch::default()).write(point).map_err(system("mark", point))?;
     }
 
+    // A copy that exists is of use also without it.
+    if let Err(error) = mirror::spare_directory::reserve(point) {
+        warn!(volume = %copy.volume, %error, "no mount point can be reserved for a mirror");
+    }
+
     let image = Image::at(point);
     if image.exists()? && image.length()? >= copy.size {
         return Ok(false);

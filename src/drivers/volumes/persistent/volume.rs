@@ -75,7 +75,7 @@ impl LocalVolume {
             std::fs::create_dir_all(project).map_err(system("create", project))?;
             copies::claim(point, stamp)?;
             if !point.exists() {
-                std::fs::create_dir(point).map_err(system("create", point))?;
+                crate::mirror::spare_directory::create_mount_point(point).map_err(system("create", point))?;
                 sync_parent(point)?;
             }
             Ok(!Image::at(point).exists()? && stamp::has_files(point)?)
