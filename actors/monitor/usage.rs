@@ -84,7 +84,7 @@ pub fn disk_warnings(node: &NodeName, [first, volumes]: [Option<DiskSpace>; 2], 
             format!(": {node} has used {} % of {of}", disk.percent()),
         ))
     };
-    let volumes = volumes.filter(|disk| first.is_some_and(|first| first.size != disk.size));
+    let volumes = volumes.filter(|disk| first.is_some_and(|first| first != *disk));
     let first = first.and_then(|disk| warning(disk, node, format!("{}{most}", space(disk.size.0))));
     let volumes = volumes.and_then(|disk| {
         warning(disk, &format!("volumes of {node}"), format!("the {} for its volumes", space(disk.size.0)))

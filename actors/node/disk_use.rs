@@ -1,6 +1,7 @@
 //! Measures the use of the node's disks.
 
 use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use mill_actors::backend::DiskUse;
@@ -29,7 +30,11 @@ pub(super) async fn measure(drivers: &Drivers, home: &Path, survey: &DiskSurvey)
             shares = by_kind(found, allocs.values().map(|bytes| bytes.0).sum(), space.used.0);
         }
     }
-    DiskUse { space, volume_space: space_at(&home.join(data_directory::VOLUMES)), allocs, shares }
+
+    let volumes = home.join(data_directory::VOLUMES);
+    let device = |path: &Path| path.metadata().ok().map(|it| it.dev());
+    let volume_space = if device(&volumes) == device(home) { space } else { space_at(&volumes) };
+    DiskUse { space, volume_space, allocs, shares }
 }
 
 fn space_at(path: &Path) -> Option<DiskSpace> {
