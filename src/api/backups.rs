@@ -35,6 +35,10 @@ pub const DISMISS: Endpoint<VolumeId, (), EmptyAnswer> = Endpoint::delete(
 pub const STORE: Endpoint<(), (), Store> = Endpoint::get("/v1/backup-store", "Show the backup store")
     .refusals(&[Code::NotFound])
     .access(Access::SeeAll);
+pub const VERIFY_STATE: Endpoint<(), (), StoredBackup> =
+    Endpoint::get("/v1/backup-store/state", "Read the latest backup of the cluster state in full")
+        .refusals(&[Code::NotFound, Code::Conflict, Code::Deadline])
+        .access(Access::Admin);
 pub const SET_STORE: Endpoint<(), StoreRequest, Store> =
     Endpoint::put("/v1/backup-store", "Set the backup store, and create its repository if needed")
         .access(Access::Admin)
@@ -57,6 +61,7 @@ pub(crate) const ROUTES: &[Route] = &[
     DISMISS.route,
     STORE.route,
     SET_STORE.route,
+    VERIFY_STATE.route,
     REMOVE_STORE.route,
     SET_SCHEDULE.route,
 ];

@@ -241,8 +241,23 @@ fn verification_names_a_volume_that_has_no_backup() {
 
         client.expect("backup now", Exit::Ok).await;
         let complete = client.expect("backup verify", Exit::Ok).await;
-        assert_eq!(complete.matches("is intact").count(), 2, "{complete}");
+        assert_eq!(complete.matches("is intact;").count(), 2, "{complete}");
         assert!(!complete.contains("warning"), "{complete}");
+    });
+}
+
+#[test]
+fn verification_reads_the_state_too() {
+    run_test(async || {
+        let node = only_node().await;
+        let store = tempfile::tempdir().unwrap();
+        set_store(&node.api(), &store).await;
+        let client = Client::on_node(&node);
+        client.write("compose.yaml", TWO_VOLUMES);
+        for line in ["up", "backup now"] {
+            client.expect(line, Exit::Ok).await;
+        }
+        assert!(client.expect("backup verify", Exit::Ok).await.contains("of the cluster's state is intact"));
     });
 }
 

@@ -44,6 +44,7 @@ pub(crate) fn serve(router: &mut Router) {
         .serve(backups::CANCEL, cancel)
         .serve(backups::DISMISS, dismiss)
         .serve(backups::STORE, show)
+        .serve(backups::VERIFY_STATE, verify_state)
         .serve(backups::SET_STORE, set)
         .serve(backups::REMOVE_STORE, remove);
 }
@@ -64,6 +65,29 @@ async fn list_project(call: Call, project: ProjectName, query: BackupQuery) -> A
         left_out: describe_all(&history, &found.left_out),
         displaced: found.displaced,
     })
+}
+
+async fn verify_state(Call { server, caller, cluster, .. }: Call) -> Answer<StoredBackup> {
+    let all = visible(&server, &caller).await?;
+    let history = History::new(&cluster, &all);
+    let latest = history.latest_state().and_then(|state| describe_all(&history, &[state]).pop());
+    let latest = latest.ok_or_else(|| {
+        ApiError::new(Code::Conflict, "the store has no backup of the cluster's state")
+            .hint("`mill backup store show` says why")
+    })?;
+
+    let drivers = server.backend.drivers();
+    let mut store = OpenStore::of(&cluster, &drivers.stores, &*drivers.seal)
+        .map_err(|error| unusable(&server, &error))?;
+    store.retry_time = CLIENT_RETRY_TIME;
+    let task = StoreTask::Restore { id: latest.id.clone(), directory: None, size: None };
+    store.run(task, Arc::default()).await.map_err(|error| {
+        let backup = short_id(&latest.id);
+        ApiError::new(Code::Conflict, format!("the backup {backup} of the cluster's state can't be restored"))
+            .because(error_chain(&error))
+            .hint("run `mill backup store set` with the same location, which saves the state again; then repeat this command")
+    })?;
+    Ok(latest)
 }
 
 fn describe_all(history: &History<'_>, snapshots: &[&Snapshot]) -> Vec<StoredBackup> {

@@ -1,9 +1,9 @@
 //! Backs volumes up, and lists and verifies their backups, for `mill volume` and `mill backup`.
 
 use clap::Args;
-use mill_api::backups::{BackupStatus, REQUEST, StoredBackup};
+use mill_api::backups::{BackupStatus, REQUEST, StoredBackup, VERIFY_STATE};
 use mill_api::transfers::{BEGIN, TransferKind, TransferRequest};
-use mill_api::{Api, volumes};
+use mill_api::{Api, ClientError, Code, volumes};
 use mill_model::VolumeId;
 use mill_model::text::{short_id, space};
 use mill_project::cluster::stored_backups;
@@ -104,7 +104,7 @@ pub(crate) struct ListArgs {
 /// Also checks that the data fits into its volume, and that the volume's node has the disk space for a restore.
 #[derive(Debug, Args)]
 pub(crate) struct VerifyArgs {
-    /// Volume to verify, as `PROJECT/NAME` or `NAME` (default: all volumes with a backup)
+    /// Volume to verify, as `PROJECT/NAME` or `NAME` (default: all volumes with a backup, and the cluster state)
     volume: Option<VolumeArg>,
 
     /// Backup ID from `mill volume backups` (default: the volume's latest)
@@ -200,7 +200,20 @@ pub(crate) async fn verify(
             )
         })?;
     }
-    failure.map_or(Ok(()), Err)
+    let of_state = if args.volume.is_none() { verify_state(ui, api).await } else { Ok(()) };
+    failure.map_or(of_state, Err)
+}
+
+/// Without the state, a lost cluster returns with neither its configs nor its secrets.
+async fn verify_state(ui: &mut Ui<'_>, api: &Api) -> Result<(), CliError> {
+    match api.call(VERIFY_STATE, &(), &()).await {
+        Ok(state) => ui.say(&format!("the backup {} of the cluster's state is intact", short_id(&state.id))),
+        // Only an admin may read it, and nodes before Mill 0.5 lack the route.
+        Err(ClientError::Refused(error)) if matches!(error.code, Code::Forbidden | Code::NotFound) => {
+            ui.say("the backup of the cluster's state wasn't read, because that needs an admin and Mill 0.5")
+        }
+        Err(error) => Err(CliError { exit: Exit::Failed, ..error.into() }),
+    }
 }
 
 /// Names the volumes that aren't among `saved`, so that a successful check isn't taken to cover them.
