@@ -352,6 +352,9 @@ pub const BACKUP_HISTORY: u32 = 29;
 /// The first level at which a requested backup stays due when the store is set.
 pub(crate) const LASTING_BACKUP_REQUESTS: u32 = 29;
 
+/// The first level at which a recovery remembers each volume's last backup, also if its store has another location.
+pub(crate) const EXPECTED_BACKUPS: u32 = 29;
+
 /// The first level at which a completed replica doesn't run again on restored, reverted or imported data.
 pub(crate) const RESTORED_COMPLETIONS: u32 = 29;
 

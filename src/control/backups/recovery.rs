@@ -6,6 +6,7 @@ use mill_fsm::transfer::{Transfer, TransferKind};
 use mill_fsm::{Cluster, DataCommand};
 use mill_model::backup::Snapshot;
 use mill_model::schedule::NEVER;
+use mill_model::text::short_id;
 use mill_model::{ContainerSpec, NodeId, Timestamp, VolumeId, Workload};
 
 use super::History;
@@ -87,6 +88,17 @@ pub fn restore(
             None => "the store has no backup of it",
         });
     };
+    let last = cluster.volumes.get(id).and_then(|volume| volume.backups.last.as_ref());
+    if let Some(last) = last.filter(|last| backup.at < last.begun_at)
+        && !all.iter().any(|it| it.id == last.id && history.set(it).is_some())
+    {
+        return fail(&format!(
+            "its last backup, from {}, is missing or damaged. The one before is {} from {}",
+            last.begun_at,
+            short_id(&backup.id),
+            backup.at
+        ));
+    }
     // A volume of the same instant that has a later backup is independent of this one.
     let member = |snapshot: &Snapshot| {
         let id = &snapshot.volume()?.id;

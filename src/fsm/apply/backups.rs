@@ -12,7 +12,7 @@ use crate::backup::{
 use crate::cluster::Cluster;
 use crate::command::{ApplyResult, CommandOutput};
 use crate::deploy::Deploy;
-use crate::level::{BACKUP_SETS, DATA_ORIGINS, LASTING_BACKUP_REQUESTS};
+use crate::level::{BACKUP_SETS, DATA_ORIGINS, EXPECTED_BACKUPS, LASTING_BACKUP_REQUESTS};
 use crate::rejected::{DataRefusal, Rejected};
 use crate::timeline::Notice;
 use crate::volume_kind::Operation;
@@ -46,8 +46,9 @@ impl Cluster {
         // Clients and deploys wait for the end of their requests.
         let keeps_requests = self.level >= LASTING_BACKUP_REQUESTS && self.backup_store.is_some();
         for id in self.volumes.keys().cloned().collect::<Vec<_>>() {
+            let is_expected = self.level >= EXPECTED_BACKUPS && self.recovery.pending.contains(&id);
             if let Some(volume) = self.volumes.get_mut(&id) {
-                let last = volume.backups.last.take().filter(|_| is_same);
+                let last = volume.backups.last.take().filter(|_| is_same || is_expected);
                 let requested_at = volume.backups.requested_at.filter(|_| keeps_requests);
                 volume.backups = BackupStatus { requested_at, last, ..BackupStatus::default() };
             }

@@ -212,7 +212,7 @@ pub(super) async fn read_state(
     named: Option<&str>,
     passphrase: &SecretBox<String>,
 ) -> Result<SavedState, CliError> {
-    let mut states = ask(access, StoreTask::List).await?.snapshots;
+    let store::StoreAnswer { snapshots: mut states, damage, .. } = ask(access, StoreTask::List).await?;
     states.retain(Snapshot::is_state);
     let newest: BTreeMap<&str, &Snapshot> = states.iter().map(|it| (it.series.as_str(), it)).collect();
     let chosen = named.map_or_else(|| latest(&states), |named| find(&states, named));
@@ -227,6 +227,11 @@ pub(super) async fn read_state(
                 .hint("name one with `--from`"),
         }
     })?;
+    if let Some(damage) = damage.first() {
+        ui.say(&format!("warning: {damage}, and may have been a newer backup"))?;
+    }
+    ui.say(&format!("reading the cluster's state from {}", chosen.at))?;
+
     let directory = temporary()?;
     let path: &Path = directory.path();
     let task = StoreTask::Restore { id: chosen.id.clone(), directory: Some(path.to_owned()), size: None };

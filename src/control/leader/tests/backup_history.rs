@@ -215,3 +215,20 @@ fn version_of_a_secret_stays_as_long_as_a_backup_from_its_time() {
     store.pass_nights(1..3);
     assert_eq!(unneeded(&store, 52), saved);
 }
+
+#[test]
+fn recovery_takes_no_older_backup_in_the_place_of_a_missing_one() {
+    let mut store = Store::new(nightly("x", 2));
+    store.pass_nights(0..2);
+    let cluster = &mut store.world.cluster;
+    crate::backups::recovery::begin(cluster, None);
+    let restore =
+        |all: &[_]| crate::backups::recovery::restore(cluster, all, &id("x"), &DownNodes::new(), hour(50));
+
+    assert!(matches!(restore(&store.all), DataCommand::BeginTransfer(_)));
+    let refusal = restore(&store.all[..1]);
+    assert!(
+        matches!(&refusal, DataCommand::FailRecovery(_, why) if why.contains("is missing")),
+        "{refusal:?}"
+    );
+}
