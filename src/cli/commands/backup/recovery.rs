@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use mill_api::backups::{RecoveryFailure, STORE};
+use mill_api::backups::{LIST, RecoveryFailure, STORE, StoredBackup};
 use mill_api::services::{Service, ServiceState};
 use mill_api::transfers::{self, TransferQuery, TransferState};
 use mill_api::volumes::Volume;
 use mill_api::{Api, ClientError};
 use mill_model::spec::defaults::UPDATE_DEADLINE;
 use mill_model::text::{short_id, space};
-use mill_model::{TransferId, VolumeId, Workload};
+use mill_model::{Timestamp, TransferId, VolumeId, Workload};
 use tokio::time::{Instant, sleep};
 
 use crate::error::CliError;
@@ -22,10 +22,15 @@ use crate::ui::{Ui, count, duration};
 /// Time after which a service that no node can take is reported. The leader has tried to place it by then.
 const UNPLACED_PATIENCE: Duration = Duration::from_secs(5);
 
-pub(super) async fn follow(ui: &mut Ui<'_>, api: &Api) -> Result<(), CliError> {
+/// `state_time` is the time of the restored state. `None` if an earlier command has restored it.
+pub(super) async fn follow(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    state_time: Option<Timestamp>,
+) -> Result<(), CliError> {
     let begun = Instant::now();
     let work = async {
-        let failures = follow_volumes(ui, api).await?;
+        let failures = follow_volumes(ui, api, state_time).await?;
         Ok::<_, CliError>((failures, follow_services(ui, api).await?))
     };
     let (failures, down) = tokio::select! {
@@ -62,8 +67,20 @@ pub(super) async fn follow(ui: &mut Ui<'_>, api: &Api) -> Result<(), CliError> {
 }
 
 /// Returns the volumes that weren't restored.
-async fn follow_volumes(ui: &mut Ui<'_>, api: &Api) -> Result<Vec<RecoveryFailure>, CliError> {
+async fn follow_volumes(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    state_time: Option<Timestamp>,
+) -> Result<Vec<RecoveryFailure>, CliError> {
+    // Only their times are needed.
+    let backups = api.call(LIST, &(), &()).await.unwrap_or_default();
     let mut waiting: Vec<VolumeId> = vec![];
+    if state_time.is_some() {
+        // The node may have taken some over already, with their data on its disk.
+        let volumes = patiently(ui, async || api.volumes().await).await?;
+        let own = volumes.iter().filter(|it| !it.deleted && !it.node_removed && it.cloud.is_none());
+        waiting.extend(own.map(Volume::id));
+    }
     let mut said_at = None;
     let mut compared = vec![];
     loop {
@@ -73,8 +90,9 @@ async fn follow_volumes(ui: &mut Ui<'_>, api: &Api) -> Result<Vec<RecoveryFailur
             !recovery.pending.contains(id) && recovery.failures.iter().all(|it| it.volume != **id)
         };
         for id in waiting.iter().filter(is_done) {
-            let transfer = transfer_of(api, id).await.filter(|it| it.state == TransferState::Done);
-            ui.say(&outcome(id, transfer.as_ref()))?;
+            let transfer = transfer_of(api, id).await;
+            let transfer = transfer.filter(|it| it.state == TransferState::Done && it.ended_at > state_time);
+            ui.say(&outcome(id, transfer.as_ref(), &backups))?;
             if let Some(transfer) = transfer.filter(|it| !compared.contains(&it.id)) {
                 compared.push(transfer.id);
                 name_changed_secrets(ui, api, id, transfer.id).await?;
@@ -107,17 +125,21 @@ async fn name_changed_secrets(
     }
 }
 
-fn outcome(id: &VolumeId, done: Option<&transfers::Transfer>) -> String {
+fn outcome(id: &VolumeId, done: Option<&transfers::Transfer>, backups: &[StoredBackup]) -> String {
     let Some(transfer) = done else {
-        return format!("{id} needs no restore");
+        return format!(
+            "{id} needs no restore, and keeps the data that its node has; `mill volume restore {id} --at TIME` replaces that"
+        );
     };
-    let Some(backup) = transfer.backup.as_deref().map(short_id) else {
+    let Some(backup) = transfer.backup.as_deref() else {
         return format!("{id} starts empty, because its backup schedule is `never`");
     };
+    let time = backups.iter().find(|it| it.id == backup).map(|it| format!(", saved at {}", it.at));
+    let (backup, time) = (short_id(backup), time.unwrap_or_default());
     if transfer.volumes.len() > 1 {
-        format!("{id} is restored to the point in time of {backup}")
+        format!("{id} is restored to the point in time of {backup}{time}")
     } else {
-        format!("{id} is restored from {backup}")
+        format!("{id} is restored from {backup}{time}")
     }
 }
 

@@ -8,7 +8,7 @@ use mill_api::backups::STORE;
 use mill_api::daemon::DaemonState;
 use mill_api::recovery::{Backup, Restoration, RestoreRequest, RestoreVolumes};
 use mill_api::{Api, ClientError};
-use mill_model::NodeName;
+use mill_model::{NodeName, Timestamp};
 use tokio::time::{Instant, sleep};
 
 use super::{decode, passphrase, read, recovery, store};
@@ -42,7 +42,8 @@ pub(super) struct RestoreArgs {
     #[arg(long)]
     rehearse: bool,
 
-    /// Backup of the cluster state to restore (default: the latest). With `--all`, volumes get the backups of that time
+    /// Backup of the cluster state to restore (default: the latest). With `--all`, volumes get the backups of that time,
+    /// unless this machine's disk has their data
     #[arg(long, value_name = "BACKUP", requires = "store")]
     from: Option<String>,
 
@@ -103,6 +104,7 @@ pub(super) async fn run(ui: &mut Ui<'_>, api: &Api, args: &RestoreArgs) -> Resul
         (None, file) => (read(file.as_deref().unwrap_or(Path::new("")), &passphrase)?, None),
     };
     ui.confirm(&args.question(&backup), args.yes)?;
+    let state_time = backup.made_at;
     let request = RestoreRequest {
         backup,
         name: args.name.clone(),
@@ -118,7 +120,7 @@ pub(super) async fn run(ui: &mut Ui<'_>, api: &Api, args: &RestoreArgs) -> Resul
         None => Ok(()),
     };
     if args.restores_volumes() {
-        return finish(ui, api, &restored, adopted).await;
+        return finish(ui, api, &restored, state_time, adopted).await;
     }
     if let Err(error) = adopted {
         ui.say(&format!(
@@ -137,6 +139,7 @@ async fn finish(
     ui: &mut Ui<'_>,
     api: &Api,
     restored: &Restoration,
+    state_time: Timestamp,
     adopted: Result<(), CliError>,
 ) -> Result<(), CliError> {
     // A person needs these facts also if a volume or a service fails. A script gets one document: them, or the error.
@@ -147,7 +150,7 @@ async fn finish(
         ui.say(&format!("{workload} is pinned to {} instead of its old node", restored.node))?;
     }
     adopted.map_err(without_store)?;
-    let followed = recovery::follow(ui, api).await;
+    let followed = recovery::follow(ui, api, Some(state_time)).await;
     for task in &restored.due_tasks {
         ui.say(&format!(
             "warning: the restored data is from before the last run of {task}; deploy {} again to repeat that task",
@@ -181,7 +184,7 @@ async fn resume(ui: &mut Ui<'_>, api: &Api, args: &RestoreArgs, data_dir: &Path)
     let access = store::open(ui, location, &passphrase, args.rehearse).await?;
     store::adopt(api, access, &passphrase).await.map_err(without_store)?;
     ui.say("continuing the restore; `mill token list` shows the tokens that are valid again")?;
-    recovery::follow(ui, api).await
+    recovery::follow(ui, api, None).await
 }
 
 fn without_store(error: CliError) -> CliError {
