@@ -34,6 +34,7 @@ pub fn begin(cluster: &mut Cluster, as_of: Option<Timestamp>) {
 }
 
 /// Makes the next deploy run the tasks whose work the volumes' backups lack, such as a migration of this morning. Returns them.
+/// A service that has completed since runs again at once.
 pub fn reopen_tasks(cluster: &mut Cluster) -> Vec<Workload> {
     let mut reopened = vec![];
     if cluster.level < RUN_ACTIONS {
@@ -42,7 +43,8 @@ pub fn reopen_tasks(cluster: &mut Cluster) -> Vec<Workload> {
     for (name, mut project) in cluster.projects.clone() {
         let volumes = cluster.recovery.pending.iter().filter(|id| id.project == name);
         let times = volumes.filter_map(|id| Some(cluster.volumes.get(id)?.backups.last.as_ref()?.begun_at));
-        let Some(saved_at) = times.min() else { continue };
+        let Some((saved_at, newest)) = times.clone().min().zip(times.max()) else { continue };
+        cluster.forget_completions_after(&name, newest);
 
         let spec = project.spec();
         for task in &spec.tasks {

@@ -7,7 +7,8 @@
 
 use std::time::Duration;
 
-use mill_model::{AllocId, Ended, Failure, Phase, VolumeId};
+use mill_model::spec::VolumeMount;
+use mill_model::{AllocId, Ended, Failure, Phase, ProjectName, Timestamp, VolumeId};
 
 use crate::alloc::{Alloc, StopReason};
 use crate::cluster::Cluster;
@@ -83,26 +84,42 @@ impl Cluster {
         }
     }
 
-    /// Returns true if the work of a completed replica outlasts its node: each of its volumes has a later backup.
+    /// Returns true if the work of a completed replica outlasts its node. One volume with a later backup is enough, because a
+    /// second run would overwrite it.
     pub(super) fn is_work_saved(&self, alloc: &Alloc) -> bool {
-        self.mounts_of(alloc).all(|mount| {
+        let is_saved = |mount: &VolumeMount| {
             let volume = self.volumes.get(&VolumeId::new(&alloc.workload.project, &mount.name));
             let last = volume.and_then(|volume| volume.backups.last.as_ref());
             self.level >= RESTORED_COMPLETIONS
                 && last.zip(alloc.completed_with()).is_some_and(|(last, end)| end.at < last.begun_at)
-        })
+        };
+        self.mounts_of(alloc).next().is_none() || self.mounts_of(alloc).any(is_saved)
     }
 
-    /// Lets the replicas that have set a volume up run again on an empty one.
+    /// Lets the replicas that have set a volume up run again on an empty one, unless they also write to one that has data.
     pub(super) fn forget_completions(&mut self, id: &VolumeId) {
         if self.level < RESTORED_COMPLETIONS {
             return;
         }
+        let has_other_data = |cluster: &Self, mount: &VolumeMount| {
+            let volume = cluster.volumes.get(&VolumeId::new(&id.project, &mount.name));
+            mount.name != id.name && !mount.read_only && volume.is_some_and(|volume| !volume.is_deleted)
+        };
         for alloc in self.allocs.clone().values() {
             if alloc.completion.is_some()
                 && alloc.workload.project == id.project
                 && self.mounts_of(alloc).any(|mount| mount.name == id.name)
+                && !self.mounts_of(alloc).any(|mount| has_other_data(self, mount))
             {
+                self.put_alloc(Alloc { completion: None, ..alloc.as_ref().clone() });
+            }
+        }
+    }
+
+    /// Lets the replicas of a restored state run again that have completed after their project's newest backup.
+    pub fn forget_completions_after(&mut self, project: &ProjectName, saved_at: Timestamp) {
+        for alloc in self.allocs.clone().values().filter(|alloc| alloc.workload.project == *project) {
+            if alloc.completion.as_ref().is_some_and(|end| end.at > saved_at) {
                 self.put_alloc(Alloc { completion: None, ..alloc.as_ref().clone() });
             }
         }

@@ -86,7 +86,7 @@ pub(crate) async fn explain_undo(
     ))
 }
 
-/// Names the tasks whose work a backup of this time lacks, such as a migration. Mill doesn't repeat them, because the restore may
+/// Names the tasks and completed services whose work a backup of this time lacks, such as a migration. Mill doesn't repeat them, because the restore may
 /// be meant to undo one.
 pub(crate) async fn warn_of_later_tasks(
     ui: &mut Ui<'_>,
@@ -96,15 +96,15 @@ pub(crate) async fn warn_of_later_tasks(
 ) -> Result<(), CliError> {
     let is_later = |it: &&Service| {
         it.workload.project == *project
-            && it.kind == WorkloadKind::Task
             && it.state == ServiceState::Done
             && it.schedule.is_none()
             && it.deployed_at > saved_at
     };
-    for Service { workload, deployed_at, .. } in api.services().await?.iter().filter(is_later) {
+    for Service { workload, kind, deployed_at, .. } in api.services().await?.iter().filter(is_later) {
+        let command = if *kind == WorkloadKind::Task { "run" } else { "restart" };
         ui.say(&format!(
-            "warning: the backup lacks the work of the task {workload} from {deployed_at}. After the restore, \
-             `mill run {workload}` repeats it, and `mill rollback` returns to an earlier version"
+            "warning: the backup lacks the work of {workload} from {deployed_at}. After the restore, \
+             `mill {command} {workload}` repeats it, and `mill rollback` returns to an earlier version"
         ))?;
     }
     Ok(())

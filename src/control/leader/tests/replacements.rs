@@ -118,6 +118,35 @@ fn completed_seed_does_not_run_again_on_restored_data_that_has_its_work() {
 }
 
 #[test]
+fn recovery_repeats_a_completed_service_only_if_no_backup_has_its_work() {
+    let seed = mounting("job", &["data", "cache"], true);
+    let migration = service("job", "job", 1, &[]);
+    for (job, is_saved, is_kept) in
+        [(&seed, true, true), (&migration, true, true), (&migration, false, false)]
+    {
+        let job = ServiceSpec { may_end: true, ..job.clone() };
+        let mut world = deployed(vec![job, mounting("web", &["data", "cache"], true)]);
+        let before = world.now;
+        world.pass(Duration::from_secs(1));
+        complete(&mut world, "job");
+        world.pass(Duration::from_secs(1));
+        let begun_at = if is_saved { world.now } else { before };
+        let backup =
+            SavedBackup { id: "ab".to_owned(), begun_at, bytes: Bytes(1), pause: None, interval_days: None };
+        let volume = Some("shop/data".parse().unwrap());
+        world.apply(DataCommand::ReportBackup { volume, result: Ok(backup) }.into()).unwrap();
+
+        let old = replica(&world, "job");
+        world.join(4, 1024, &[]);
+        (1..=3).for_each(|node| _ = world.apply(Command::RemoveNode(NodeId(node))).unwrap());
+        crate::backups::recovery::begin(&mut world.cluster, None);
+        crate::backups::recovery::reopen_tasks(&mut world.cluster);
+        world.apply(Command::ResetVolume("shop/cache".parse().unwrap())).unwrap();
+        assert_eq!(world.cluster.allocs[&old.id].completion.is_some(), is_kept, "{is_saved}: {old:?}");
+    }
+}
+
+#[test]
 fn replica_that_a_reboot_has_ended_runs_again_only_with_high_availability() {
     for order in [UpdateOrder::StartFirst, UpdateOrder::StopFirst] {
         for (availability, phase) in [(None, Phase::Completed), (Some(Availability::High), Phase::Healthy)] {
