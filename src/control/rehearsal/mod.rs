@@ -3,7 +3,7 @@
 //!
 //! # Why
 //! - **Each volume is restored on the node of its original.** That satisfies the same pins and ties, and the node has the images.
-//! - **Only the tasks run that the data hasn't had yet.** A seed job would reset the rows that a migration is to be tried on.
+//! - **Only the jobs run that the data hasn't had yet.** A seed job would reset the rows that a migration is to be tried on.
 
 mod seal;
 
@@ -85,13 +85,22 @@ pub fn plan(
         let is_awaited = target.workloads().any(|(name, ..)| target.depends_on(name).contains(&task.name));
         let is_done = was_deployed(cluster, target, task, saved_at)
             && !task.container.persistent_volumes().any(starts_empty)
-            && !prepares_services_without_data(target, task, &volumes);
+            && !prepares_services_without_data(target, &task.depends_on, &volumes);
         !runs && (task.on_deploy != Some(true) && !is_awaited || is_done)
     };
     let skipped: Vec<WorkloadName> =
         target.tasks.iter().filter(is_skipped).map(|it| it.name.clone()).collect();
 
     let mut spec = seal::copy_of(cluster, target, &copy, &skipped).map_err(Refusal::Unsealable)?;
+    for service in &target.services {
+        let is_done = has_completed(cluster, &target.name, service, saved_at)
+            && !steps.iter().any(|step| step.name == service.name && step.starts_anew())
+            && !service.container.persistent_volumes().any(starts_empty)
+            && !prepares_services_without_data(target, &service.depends_on, &volumes);
+        if is_done && let Some(copy) = spec.services.iter_mut().find(|it| it.name == service.name) {
+            copy.replicas = 0;
+        }
+    }
     // A verification also starts the services that are stopped, or it would prove nothing of their data.
     for service in spec.services.iter_mut().filter(|_| deploy.cause != Cause::Verification) {
         let step = steps.iter().find(|step| step.name == service.name);
@@ -214,10 +223,10 @@ fn mounts(
             .is_some_and(|owner| owner.service == *name && anonymous.iter().any(|it| it.path == owner.path))
 }
 
-/// Returns true if a task waits for services, and none of them gets a backup. Its work, such as a broker's topics, is then in no backup.
+/// Returns true if a job waits for services, and none of them gets a backup. Its work, such as a broker's topics, is then in no backup.
 fn prepares_services_without_data(
     target: &ProjectSpec,
-    task: &TaskSpec,
+    depends_on: &[WorkloadName],
     volumes: &[RehearsedVolume],
 ) -> bool {
     let has_data = |service: &ServiceSpec| {
@@ -225,8 +234,16 @@ fn prepares_services_without_data(
             .iter()
             .any(|it| mounts((&service.name, &service.container), &it.name, it.origin.owner.as_ref()))
     };
-    let services = || task.depends_on.iter().filter_map(|name| target.service(name));
+    let services = || depends_on.iter().filter_map(|name| target.service(name));
     services().next().is_some() && !services().any(has_data)
+}
+
+/// Returns true if all replicas of a service had exited with 0 by that time.
+fn has_completed(cluster: &Cluster, project: &ProjectName, service: &ServiceSpec, at: Timestamp) -> bool {
+    let workload = Workload { project: project.clone(), name: service.name.clone() };
+    let mut replicas = cluster.allocs_of(&workload).filter(|it| it.is_wanted() && !it.is_task).peekable();
+    replicas.peek().is_some()
+        && replicas.all(|it| it.completed_with().is_some_and(|end| end.failure.is_none() && end.at <= at))
 }
 
 /// Returns true if the project had this very task at that time, and hasn't run it since. Its mounted files may have changed.

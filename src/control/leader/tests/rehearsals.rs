@@ -76,3 +76,18 @@ fn copy_has_no_schedule_and_no_task_that_only_a_user_starts() {
     let tasks: Vec<_> = copy.tasks.iter().map(|it| (it.name.as_str(), it.schedule.is_some())).collect();
     assert_eq!(tasks, [("migrate", false)]);
 }
+
+#[test]
+fn copy_runs_a_completed_service_only_if_the_deploy_changes_it() {
+    let shop = |seed| {
+        let seed = ServiceSpec { may_end: true, ..service("seed", seed, 1, &[]) };
+        project("shop", vec![seed, service("web", "web", 1, &[])], vec![])
+    };
+    let mut world = three_nodes();
+    world.begin(&shop("s1"), DeployKind::Deploy);
+    world.settle("shop/web");
+    replacements::complete(&mut world, "seed");
+
+    let replicas = |seed| copy_of(&world, shop(seed)).unwrap().services[0].replicas;
+    assert_eq!([replicas("s1"), replicas("s2")], [0, 1]);
+}
