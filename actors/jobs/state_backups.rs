@@ -127,7 +127,11 @@ async fn save(node: &MemberContext, cluster: &Arc<Cluster>, at: Timestamp) -> Re
 
     // A damaged file may be a backup that needs a secret.
     let grace = prune_grace(cluster, &node.published.down_nodes(&node.timings), at, &node.timings);
-    let mut unneeded_secrets = if damage.is_none() { history.unneeded_secrets(at, grace) } else { vec![] };
+    let mut unneeded_secrets = if damage.is_none() {
+        history.unneeded_secrets(at, grace, store.access.other_store_until)
+    } else {
+        vec![]
+    };
     unneeded_secrets.truncate(SECRETS_MAX);
     let findings = StateSaved { changes: status.changes, damage, image_failure };
     Ok(SavedState { snapshot, findings, unneeded_secrets })

@@ -282,7 +282,14 @@ async fn set(Call { server, caller, cluster, .. }: Call, request: StoreRequest) 
     let (mut access, passphrase) = read(request)?;
     // With it, a repository that has lost its key files gets a new one.
     let present = OpenStore::of(&cluster, &server.backend.drivers().stores, &*server.backend.drivers().seal);
-    access.key = present.map(|store| store.access.key).unwrap_or_default();
+    let present = present.ok().map(|store| store.access);
+    access.other_store_until = match &present {
+        Some(present) if present.location == access.location => present.other_store_until,
+        // Only a store makes the cluster retain secrets.
+        None if cluster.retained_secrets.is_empty() => None,
+        _ => Some(cluster.time),
+    };
+    access.key = present.map(|present| present.key).unwrap_or_default();
     let task = StoreTask::Open { passphrase: passphrase.expose().clone(), may_create: !cluster.is_rehearsal };
     let opening = StoreAccess { is_read_only: cluster.is_rehearsal, ..access.clone() };
     let request = store::StoreRequest { access: opening, task, retry_time: CLIENT_RETRY_TIME };

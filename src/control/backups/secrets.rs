@@ -12,8 +12,14 @@ use super::History;
 use super::retention::record_of;
 
 impl History<'_> {
-    /// Lists the retained versions to erase. `grace` covers the backups that may be running.
-    pub fn unneeded_secrets(&self, now: Timestamp, grace: Duration) -> Vec<Pin> {
+    /// Lists the retained versions to erase. `grace` covers the backups that may be running. The versions from the time of
+    /// another store stay, because its backups are unknown.
+    pub fn unneeded_secrets(
+        &self,
+        now: Timestamp,
+        grace: Duration,
+        other_store_until: Option<Timestamp>,
+    ) -> Vec<Pin> {
         let mut recorded = BTreeSet::new();
         recorded.extend(self.all.iter().filter_map(record_of).flat_map(|record| &record.secrets));
         let unrecorded: Vec<(&ProjectName, Timestamp)> = self
@@ -28,6 +34,7 @@ impl History<'_> {
             let may_use = |project: &ProjectName| pin.secret.scope.is_open_to(project);
             let lifetime = retained.version.at..=retained.retired_at;
             recorded.contains(pin)
+                || other_store_until.is_some_and(|until| retained.version.at <= until)
                 || unrecorded.iter().any(|(project, at)| may_use(project) && lifetime.contains(at))
                 || now.since(retained.retired_at) < grace
                     && self.cluster.volumes.keys().any(|id| may_use(&id.project))

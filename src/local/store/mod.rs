@@ -59,6 +59,9 @@ pub struct StoreAccess {
     /// The id of the repository's key file that has the same passphrase as `state_key`. `None` if a version before 0.5 has set the store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_file: Option<String>,
+    /// The time until which the cluster had another store. That one's backups may need the secrets from before.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub other_store_until: Option<Timestamp>,
     /// True if no file of the store may be changed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_read_only: bool,

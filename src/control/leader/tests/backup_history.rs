@@ -194,8 +194,9 @@ fn version_of_a_secret_stays_as_long_as_a_backup_from_its_time() {
     let mut store = Store::new(nightly("x", 2));
     let secret: mill_model::SecretId = "shop/key".parse().unwrap();
     let set = |value| Command::SetSecret { secret: secret.clone(), sealed: vec![value], by: String::new() };
-    let unneeded =
-        |store: &Store, at| History::new(&store.world.cluster, &store.all).unneeded_secrets(hour(at), DAY);
+    let unneeded = |store: &Store, at| {
+        History::new(&store.world.cluster, &store.all).unneeded_secrets(hour(at), DAY, None)
+    };
     store.apply(set(1));
     store.pass_nights(0..1);
     (2..30).for_each(|value| store.apply(set(value)));
@@ -214,6 +215,9 @@ fn version_of_a_secret_stays_as_long_as_a_backup_from_its_time() {
 
     store.pass_nights(1..3);
     assert_eq!(unneeded(&store, 52), saved);
+    let in_new_store =
+        History::new(&store.world.cluster, &[]).unneeded_secrets(hour(52), DAY, Some(hour(51)));
+    assert_eq!(in_new_store, []);
 }
 
 #[test]
