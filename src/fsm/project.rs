@@ -157,12 +157,17 @@ impl Project {
     }
 
     /// Returns the target of `mill rollback`: the newest release that succeeded, had services, and differs from the
-    /// project's present state. After an undeploy, or a deploy that failed in part, that is the last one before it.
+    /// project's present state. After an undeploy or a failed deploy it is the last one before that, even if it runs.
     pub fn rollback_target(&self) -> Option<&DeployRecord> {
         let good = |past: &&DeployRecord| {
             past.outcome == Outcome::Succeeded && past.is_release() && !past.target.services.is_empty()
         };
         let releases = || self.history.iter().rev().filter(good);
+        let last_attempt = self.history.iter().rfind(|past| past.is_release())?;
+        if last_attempt.outcome != Outcome::Succeeded {
+            return releases().next();
+        }
+
         // Routes and other settings aren't part of a service's version.
         let newest = &releases().next()?.target;
         let has_other_settings = |target: &ProjectSpec| {

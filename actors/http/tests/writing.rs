@@ -277,7 +277,7 @@ async fn scale_restart_rollback_and_undeploy_are_deploys() {
 }
 
 #[tokio::test]
-async fn a_rollback_goes_to_the_last_that_succeeded_and_is_not_what_runs() {
+async fn rollback_goes_to_the_previous_release_or_to_the_one_before_a_failure() {
     let mut world = World::new();
     world.fails = vec![("api:bad".into(), Failure::Exited { code: 1 })];
     let room = TestApi::new(world).await;
@@ -296,11 +296,9 @@ async fn a_rollback_goes_to_the_last_that_succeeded_and_is_not_what_runs() {
     let new = "service \"api\" { image \"r.test/api:bad\"; cpu 0.1; memory \"64M\"; }";
     let failed = deployed(&room, &api, &file(&(SHOP.replace("web:1", "web:3") + new))).await;
     assert_eq!(failed.state, DeployState::Failed);
-    assert_eq!(
-        back().await.action,
-        Action::Rollback { to: DeployId(4) },
-        "the config before the one that runs"
-    );
+    let unchanged = back().await;
+    assert_eq!(unchanged.action, Action::Rollback { to: DeployId(5) });
+    assert!(unchanged.warnings.iter().any(|it| it.message.contains("runs already")), "{unchanged:?}");
 }
 
 #[tokio::test]
@@ -311,6 +309,11 @@ async fn what_makes_no_sense_as_things_stand_is_a_conflict_with_a_way_out() {
     let api = room.api();
     let web = workload("shop/web");
     deployed(&room, &api, &file(SHOP)).await;
+    let error = refused(api.rollback(&shop(), None).await);
+    assert_eq!(
+        (error.code, error.message.as_str()),
+        (Code::Conflict, "there is nothing to roll `shop` back to")
+    );
     let failed = deployed(&room, &api, &file(&SHOP.replace("web:1", "web:2"))).await;
     assert_eq!(failed.state, DeployState::Failed);
     let error = refused(api.rollback(&shop(), Some(failed.id)).await);
@@ -319,11 +322,6 @@ async fn what_makes_no_sense_as_things_stand_is_a_conflict_with_a_way_out() {
         (Code::Conflict, Some("its result is `failed`, so its config never ran in full"))
     );
     assert_eq!(refused(api.rollback(&shop(), Some(DeployId(99))).await).code, Code::NotFound);
-    let error = refused(api.rollback(&shop(), None).await);
-    assert_eq!(
-        (error.code, error.message.as_str()),
-        (Code::Conflict, "there is nothing to roll `shop` back to")
-    );
     assert_eq!(refused(api.cancel(failed.id).await).code, Code::Conflict);
     assert_eq!(refused(api.scale(&workload("shop/wbe"), 1).await).hint.unwrap(), "did you mean `shop/web`?");
 

@@ -316,7 +316,15 @@ impl Checker {
             Some(next) if crashes(command) && exit != Some(Exit::Ok) => {
                 outcomes.extend(state.rolled_back(&next));
             }
-            Some(next) if !crashes(command) && matches!(exit, None | Some(Exit::Ok)) => outcomes.push(next),
+            Some(next) if !crashes(command) && matches!(exit, None | Some(Exit::Ok)) => {
+                // The model doesn't know whether a command that changes nothing is recorded as a release.
+                if next.has_failed {
+                    let mut released = next.clone();
+                    released.has_failed = false;
+                    outcomes.push(released);
+                }
+                outcomes.push(next);
+            }
             _ => {}
         }
         outcomes

@@ -30,6 +30,8 @@ pub(super) struct Project {
     stopped: Vec<Service>,
     /// Oldest first.
     releases: Vec<Release>,
+    /// True if a deploy has failed since the last release.
+    pub(super) has_failed: bool,
     /// The stored password.
     password: Option<Password>,
     /// The storage that the database had last, also if it was removed since.
@@ -152,11 +154,12 @@ impl Project {
                 may_be_refused = !command.consents && (is_declined || self.changes_data(&next));
             }
             Verb::Rollback => {
-                let Some(release) = self.releases.iter().rfind(|it| **it != self.services) else {
+                let Some(release) = self.releases.iter().rfind(|it| self.has_failed || **it != self.services)
+                else {
                     return Prediction { success: None, may_be_refused: true };
                 };
                 let target = self.with_present_password(release);
-                if target == self.services {
+                if target == self.services && !self.has_failed {
                     return Prediction { success: None, may_be_refused: true };
                 }
                 next.stopped.clear();
@@ -164,7 +167,8 @@ impl Project {
                 // Only an admin may give a host path back to a project that has left it.
                 let lacks_rights =
                     command.user == User::Ci && next.data.is_some_and(|it| it.storage == Storage::HostPath);
-                may_be_refused = (!command.consents || lacks_rights) && self.changes_data(&next);
+                may_be_refused = (!command.consents || lacks_rights) && self.changes_data(&next)
+                    || next.services == self.services;
             }
             Verb::Down { volumes } => {
                 next.down(&meant, volumes);
@@ -187,8 +191,12 @@ impl Project {
 
     /// Returns the states after an `up` that has failed. Its database stays updated if that was healthy in time.
     pub(super) fn rolled_back(&self, attempt: &Self) -> Vec<Self> {
-        let undone =
-            Self { password: attempt.password, may_switch_data: attempt.may_switch_data, ..self.clone() };
+        let undone = Self {
+            password: attempt.password,
+            may_switch_data: attempt.may_switch_data,
+            has_failed: true,
+            ..self.clone()
+        };
         let mut kept = Self { data: attempt.data, ..undone.clone() };
         kept.services.extend(attempt.services.get(&Service::Db).map(|db| (Service::Db, *db)));
         vec![undone, kept]

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use mill_actors::raft::ProposeError;
 use mill_api::deploys::{Deploy, RollbackRequest};
+use mill_api::plan::{Warning, WarningCode};
 use mill_api::{ApiError, Code};
 use mill_fsm::{Cluster, DeployKind, DeployRecord, Outcome, Project, Rejected};
 use mill_model::{DeployId, ProjectName, ProjectSpec, WorkloadName};
@@ -41,7 +42,18 @@ pub(super) async fn begin(
         );
     }
     let mut warnings = vec![];
-    if !exact {
+    if to.is_none()
+        && project.spec().services.iter().all(|spec| target.service(&spec.name) == Some(spec))
+        && project.is(&target)
+    {
+        warnings.push(Warning::new(
+            WarningCode::Other,
+            format!("#{} is the last deploy that succeeded, and runs already", past.deploy),
+            format!(
+                "`mill rollback {name} --to N` returns to an earlier one; `mill history {name}` lists them"
+            ),
+        ));
+    } else if !exact {
         warnings = databases::keep(&server, &cluster, project, (past.deploy, &services), &mut target)?;
     }
     grants::apply(&cluster, &caller.grant, &mut target, cluster.is_preview(&name))?;
