@@ -115,3 +115,40 @@ fn named_service_returns_to_its_own_last_version_and_the_others_stay() {
         assert_eq!([project.variable("web", "API_KEY"), project.variable("db", "MODE")], ["v1", "new"]);
     });
 }
+
+#[test]
+fn rollback_keeps_the_users_of_a_route_and_names_a_secret_that_returns() {
+    const SITE: &str = r#"project "notes"
+service "web" {
+    image "registry.test/web:v1"
+    port 80
+    env { KEY "${secret(key)}"; }
+    route "notes.localhost" basic-auth="staff"
+}"#;
+    run_test(async || {
+        let node = only_node().await;
+        let set = async |user: &str| {
+            let users = format!("{user}:a long password");
+            for name in ["notes/staff", "notes/key"] {
+                node.api()
+                    .set_secret(&name.parse().unwrap(), users.clone().into_bytes().into())
+                    .await
+                    .unwrap();
+            }
+        };
+        set("ann").await;
+        node.end_of(node.begin(SITE).await.id).await;
+        set("bob").await;
+        node.end_of(node.begin(&SITE.replace(":v1", ":v2")).await.id).await;
+
+        let back = node.api().rollback(&"notes".parse().unwrap(), None).await.unwrap();
+        let warnings: Vec<&str> = back.warnings.iter().map(|warning| warning.message.as_str()).collect();
+        assert_eq!(
+            warnings,
+            [
+                "the secret notes/staff keeps its value, because it lists the users of a route",
+                "the secret notes/key gets its earlier version 1 again"
+            ]
+        );
+    });
+}

@@ -28,6 +28,7 @@ pub(super) mod pushed_images;
 pub(super) mod rehearsals;
 pub(super) mod reload;
 mod rollback;
+mod rotated_secrets;
 mod run_actions;
 mod sent_secrets;
 pub(super) mod submit;

@@ -11,7 +11,7 @@ use mill_fsm::{Cluster, DeployKind, DeployRecord, Outcome, Project, Rejected};
 use mill_model::{DeployId, ProjectName, ProjectSpec, WorkloadName};
 
 use super::apply::{self, DeployIntent, about_services};
-use super::{anonymous_volumes, databases, grants, moved_data, node_data};
+use super::{anonymous_volumes, databases, grants, moved_data, node_data, rotated_secrets};
 use crate::lookup;
 use crate::refusal::not_proposed;
 use crate::router::{Answer, Call};
@@ -55,7 +55,9 @@ pub(super) async fn begin(
         ));
     } else if !exact {
         warnings = databases::keep(&server, &cluster, project, (past.deploy, &services), &mut target)?;
+        warnings.extend(rotated_secrets::keep_users(project, &mut target));
     }
+    warnings.extend(rotated_secrets::warnings(project, &target));
     grants::apply(&cluster, &caller.grant, &mut target, cluster.is_preview(&name))?;
     cluster.choices(&name).close_ports(&mut target);
 
