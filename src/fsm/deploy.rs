@@ -368,6 +368,16 @@ impl Deploy {
         running.filter(move |old| self.target.service(&old.name).is_none() || shares_clients(old))
     }
 
+    /// Returns true if the step only stores a task for later runs. That comes last, so that a schedule doesn't run the
+    /// code of a release that failed.
+    pub fn defers_task(&self, step: &Step) -> bool {
+        let is_needed = |name| self.target.depends_on(name).contains(&step.name);
+        step.is_task
+            && step.change == Change::Settings
+            && !self.before.is_empty()
+            && !self.steps.keys().any(is_needed)
+    }
+
     /// The first step that has failed.
     pub fn failed_step(&self) -> Option<&Step> {
         self.steps.values().find(|step| step.reason.as_ref().is_some_and(StepReason::is_own_failure))

@@ -334,6 +334,9 @@ pub(crate) const ROUTE_SUCCESSORS: u32 = 29;
 /// The first level at which a deploy that has waited keeps services as they are when it begins.
 pub(crate) const LATE_KEPT_SERVICES: u32 = 29;
 
+/// The first level at which a task for later runs is stored only when its deploy has succeeded.
+pub(crate) const LATE_TASKS: u32 = 29;
+
 /// The first level at which a replica can hold a lease. Nodes below it would let it run on without one.
 pub const LEASES: u32 = 29;
 

@@ -29,9 +29,10 @@ impl<'a> DeployContext<'a, '_, '_> {
                 readiness => readiness,
             };
         }
-        if self.is_deferred_task(step) {
-            let is_open =
-                |other: &Step| !other.state.is_ended() && other.to.is_some() && !self.is_deferred_task(other);
+        if self.deploy.defers_task(step) {
+            let is_open = |other: &Step| {
+                !other.state.is_ended() && other.to.is_some() && !self.deploy.defers_task(other)
+            };
             if self.deploy.steps.values().any(is_open) {
                 return Readiness::NotYet;
             }
@@ -145,15 +146,5 @@ impl<'a> DeployContext<'a, '_, '_> {
     fn dependents(&self, name: &'a WorkloadName) -> BTreeSet<&'a WorkloadName> {
         let services = self.deploy.before.values().map(|service| &*service.spec);
         Dependencies::new(services, self.facts.cluster.projects.get(&self.deploy.project)).dependents(name)
-    }
-
-    /// Returns true if the step only stores a task for later runs. That comes last, so that a schedule doesn't run the
-    /// code of a release that failed.
-    fn is_deferred_task(&self, step: &Step) -> bool {
-        let is_needed = |name| self.deploy.target.depends_on(name).contains(&step.name);
-        step.is_task
-            && step.change == Change::Settings
-            && !self.deploy.before.is_empty()
-            && !self.deploy.steps.keys().any(is_needed)
     }
 }

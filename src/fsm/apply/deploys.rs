@@ -135,6 +135,9 @@ impl Cluster {
         };
         deploy.outcome = Some(outcome);
         deploy.ended_at = Some(self.time);
+        if outcome == Outcome::Succeeded {
+            self.adopt_deferred_tasks(&deploy);
+        }
         self.remember(&deploy, outcome);
         self.end_renewals(&deploy);
         if outcome == Outcome::Succeeded && deploy.kind.has_new_config() {

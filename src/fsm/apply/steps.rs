@@ -12,7 +12,7 @@ use crate::cluster::{Cluster, Runnable};
 use crate::command::{ApplyResult, CommandOutput};
 use crate::deploy::{Change, Deploy, DeployKind, Step, StepReason, StepState, Target};
 use crate::event::EventKind;
-use crate::level::{MONITORED_UPDATES, PROJECT_ROLLBACKS, ROUTE_SUCCESSORS};
+use crate::level::{LATE_TASKS, MONITORED_UPDATES, PROJECT_ROLLBACKS, ROUTE_SUCCESSORS};
 use crate::project::{Project, Service, Task};
 use crate::rejected::Rejected;
 use crate::trial::CanaryPhase;
@@ -212,12 +212,24 @@ impl Cluster {
             reason: step.reason.clone(),
         });
         match state {
+            StepState::Done if self.level >= LATE_TASKS && deploy.defers_task(&step) => {}
             StepState::Done => self.adopt(&deploy, &step),
             StepState::RollingBack if undoing => self.restore(&deploy, name),
             _ => {}
         }
         self.deploys.insert(id, Arc::new(deploy));
         Ok(CommandOutput::Plain)
+    }
+
+    /// Stores the deferred tasks of a deploy that has succeeded. Until then, a crash or a watch could still roll it back.
+    pub(super) fn adopt_deferred_tasks(&mut self, deploy: &Deploy) {
+        if self.level >= LATE_TASKS {
+            deploy
+                .steps
+                .values()
+                .filter(|step| deploy.defers_task(step))
+                .for_each(|step| self.adopt(deploy, step));
+        }
     }
 
     /// Makes the result of a step the project's desired state.

@@ -112,3 +112,24 @@ fn rollback_returns_to_a_release_that_differs_only_in_a_route() {
     });
     assert_eq!(world.cluster.projects.values().next().unwrap().rollback_target().unwrap().deploy, ids[1]);
 }
+
+#[test]
+fn scheduled_task_gets_no_image_that_is_rolled_back_after_the_last_step() {
+    let shop = |image| project("shop", vec![service("web", image, 1, &[])], vec![task("report", image)]);
+    let mut world = World::new();
+    world.begin(&shop("v1"), DeployKind::Deploy);
+    world.settle("shop/web");
+
+    for (is_cancelled, expected) in [(true, "v1"), (false, "v2")] {
+        let id = world.begin(&shop("v2"), DeployKind::Deploy);
+        while world.deploy(id).steps.values().any(|step| step.state != StepState::Done) {
+            assert!(world.decide() | world.work());
+        }
+        if is_cancelled {
+            world.apply(Command::CancelDeploy(id)).unwrap();
+        }
+        world.settle("shop/web");
+        let stored = world.cluster.projects.values().flat_map(|it| it.tasks.values()).next().unwrap();
+        assert_eq!(stored.spec.container.image.repository, expected);
+    }
+}
