@@ -43,8 +43,10 @@ impl DeployContext<'_, '_, '_> {
         let reason = self.reason_to_stop()?;
         // A watch that fails ends its deploy as a cancellation does, but with this outcome.
         let is_failure = matches!(self.deploy.cancelled, None | Some(Outcome::Failed));
+        // A deploy that replaces this one sets the version, and the old one must not open converted data in between.
+        let keeps_data = is_failure || self.is_replaced();
         let stays =
-            step.is_task || step.change == Change::Nothing || is_failure && self.outlasts_failure(step);
+            step.is_task || step.change == Change::Nothing || keeps_data && self.outlasts_failure(step);
         (!stays).then_some(reason)
     }
 
@@ -130,6 +132,10 @@ impl DeployContext<'_, '_, '_> {
         self.advance(step, StepState::RolledBack, reason);
     }
 
+    fn is_replaced(&self) -> bool {
+        self.deploy.cancelled == Some(Outcome::Replaced)
+    }
+
     /// Returns true if a step keeps its result when another step fails.
     fn outlasts_failure(&self, step: &Step) -> bool {
         let mut stateful = self.deploy.steps.values().filter(|other| self.has_new_data(other));
@@ -145,7 +151,7 @@ impl DeployContext<'_, '_, '_> {
     /// Returns true if the new version of a stateful service runs. Canaries share their data with the old version.
     fn has_new_data(&self, step: &Step) -> bool {
         matches!(step.change, Change::Create | Change::Replace)
-            && matches!(step.state, StepState::Rolling | StepState::Done)
+            && (step.state == StepState::Done || step.state == StepState::Rolling && !self.is_replaced())
             && !step.awaits_promotion()
             && self.deploy.target.service(&step.name).is_some_and(|spec| self.writes_old_data(spec))
     }

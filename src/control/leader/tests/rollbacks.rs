@@ -133,3 +133,23 @@ fn scheduled_task_gets_no_image_that_is_rolled_back_after_the_last_step() {
         assert_eq!(stored.spec.container.image.repository, expected);
     }
 }
+
+#[test]
+fn replaced_deploy_does_not_start_the_old_database_again() {
+    let shop = |db: &str, web| {
+        let mut spec = volumes::mounting("db", &["data"], false);
+        spec.container.image = format!("r.test/{db}").parse().unwrap();
+        let mut web = service("web", web, 1, &["db"]);
+        web.update.canary = 1;
+        project("shop", vec![spec, web], vec![])
+    };
+    let mut world = World::new();
+    for (db, web) in [("d1", "w1"), ("d2", "w2")] {
+        world.begin(&shop(db, web), DeployKind::Deploy);
+        world.settle("shop/db");
+    }
+
+    world.begin_replacing(&shop("d2", "w3"), DeployKind::Deploy, true);
+    assert_eq!(world.settle("shop/db"), 1);
+    assert_eq!(world.images("shop/db"), ["d2"]);
+}
