@@ -122,6 +122,6 @@ fn crash(alloc: &Alloc) -> Option<&Failure> {
 }
 
 /// Some workers exit with 0 after each batch, and rely on their restart.
-fn is_error(failure: &Failure) -> bool {
+pub(super) fn is_error(failure: &Failure) -> bool {
     failure.is_crash() && *failure != Failure::Exited { code: 0 }
 }

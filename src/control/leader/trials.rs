@@ -8,6 +8,7 @@ use mill_model::{DeployId, Failure, Phase, Timestamp};
 use mill_scheduler::RolloutStatus;
 
 use super::deploys::DeployContext;
+use super::monitoring::is_error;
 use super::rollouts::{RolloutCause, RolloutInput};
 
 impl DeployContext<'_, '_, '_> {
@@ -81,6 +82,6 @@ impl DeployContext<'_, '_, '_> {
     }
 }
 
-const fn is_the_programs(failure: &Failure) -> bool {
-    failure.is_crash() || matches!(failure, Failure::Unhealthy { .. })
+fn is_the_programs(failure: &Failure) -> bool {
+    is_error(failure) || matches!(failure, Failure::Unhealthy { .. })
 }
