@@ -20,6 +20,7 @@ use super::departures::{drains, failing_nodes, moves, replicas};
 use super::handover::{self, Handover};
 use super::image_sites::nodes_with_image;
 use super::node_views::{give_back, views};
+use super::rollbacks::node_to_return_to;
 use super::sidecars::Sidecars;
 use super::volume_sites::{VolumeSites, exempt_node};
 use super::{affinity, disks};
@@ -103,7 +104,8 @@ impl<'a> PlacementRequest<'a> {
         let (request, rivals) = match self.runnable {
             Runnable::Service(spec) => (
                 Request {
-                    exempt_on: exempt_node(cluster, project, spec, volume),
+                    exempt_on: exempt_node(cluster, project, spec, volume)
+                        .or_else(|| node_to_return_to(cluster, self.workload, self.version)),
                     ..Request::for_service(project, spec, volume)
                 },
                 affinity::rivals(affinity::services_of(cluster, project), project, spec),

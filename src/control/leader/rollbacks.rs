@@ -7,8 +7,8 @@
 //! - **A first deploy keeps its healthy services.** There is no release to return to.
 
 use mill_fsm::level::PROJECT_ROLLBACKS;
-use mill_fsm::{Change, Cluster, DeployKind, Outcome, Step, StepReason, StepState, StopReason};
-use mill_model::{Failure, Phase, ProjectName, ServiceSpec};
+use mill_fsm::{Change, Cluster, DeployKind, Outcome, Step, StepReason, StepState, StopReason, Version};
+use mill_model::{Failure, NodeId, Phase, ProjectName, ServiceSpec, Workload};
 use mill_scheduler::{Health, RolloutStatus};
 
 use super::deploys::DeployContext;
@@ -20,6 +20,18 @@ use super::sidecar_rollout::SidecarRollout;
 pub(super) fn is_going_down(cluster: &Cluster, project: &ProjectName) -> bool {
     cluster.active_deploy(project).is_some_and(|deploy| deploy.cancelled.is_some())
         && cluster.waiting_deploys(project).next().is_some_and(|next| next.kind == DeployKind::Undeploy)
+}
+
+/// Returns a node on which a deploy that is being rolled back has stopped a replica of this version, without a successor so far.
+/// The replica may return although the node's labels have changed since it was placed.
+pub(super) fn node_to_return_to(cluster: &Cluster, workload: &Workload, version: Version) -> Option<NodeId> {
+    let deploy = cluster.active_deploy(&workload.project)?;
+    deploy.steps.get(&workload.name).filter(|step| step.state == StepState::RollingBack)?;
+
+    let own = || cluster.allocs_of(workload).filter(|alloc| alloc.version == version);
+    let mut stopped =
+        own().filter(|alloc| !alloc.is_wanted() && Some(alloc.status.since) >= deploy.started_at);
+    stopped.find(|old| !own().any(|new| new.is_wanted() && new.index == old.index)).map(|old| old.node)
 }
 
 impl DeployContext<'_, '_, '_> {

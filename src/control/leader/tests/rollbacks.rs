@@ -153,3 +153,21 @@ fn replaced_deploy_does_not_start_the_old_database_again() {
     assert_eq!(world.settle("shop/db"), 1);
     assert_eq!(world.images("shop/db"), ["d2"]);
 }
+
+#[test]
+fn rollback_returns_to_a_node_whose_label_was_renamed() {
+    let in_zone = |image, zone: &str| {
+        let place = vec![mill_model::spec::Place::Label { label: "zone".into(), is: zone.into() }];
+        let mut web = ServiceSpec { place, ..service("web", image, 1, &[]) };
+        web.update.order = mill_model::spec::UpdateOrder::StopFirst;
+        project("shop", vec![web], vec![])
+    };
+    let mut world = World::new();
+    world.fails.push(("broken", Failure::Exited { code: 1 }));
+    for (image, zone) in [("v1", "a"), ("broken", "fra")] {
+        world.label(1, &[("zone", zone)], &[]);
+        world.begin(&in_zone(image, zone), DeployKind::Deploy);
+        world.settle("shop/web");
+        assert_eq!(world.images("shop/web"), ["v1"]);
+    }
+}
