@@ -165,7 +165,7 @@ impl<'a> DeployContext<'a, '_, '_> {
         let posed = RolloutInput { keep, ..RolloutInput::new(self.facts, &workload, step.to, update) };
         let may_be_lost = step.to.map_or(0, |to| lost_replicas_max(to.replicas, update));
         let posed = posed.moving_what_is_stranded(self.facts, self.placing).passing_over_lost(may_be_lost);
-        let posed = posed.within_limit_per_node(step.from, self.facts.down);
+        let posed = posed.within_capacity(step.from, self.facts.down);
         if let Some(reason) = self.must_turn_back(step, update) {
             return self.advance(step, StepState::RollingBack, Some(reason));
         }

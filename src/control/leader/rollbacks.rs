@@ -115,7 +115,7 @@ impl DeployContext<'_, '_, '_> {
         };
         let input =
             RolloutInput { ignores_drains: true, ..RolloutInput::new(self.facts, &workload, target, update) };
-        let input = input.passing_over_lost(may_be_lost).within_limit_per_node(target, self.facts.down);
+        let input = input.passing_over_lost(may_be_lost).within_capacity(target, self.facts.down);
         let input = input.keeping_what_serves();
         let rollout = input.rollout();
         let RolloutStatus::Going(actions) = rollout.next_ignoring_failures() else {

@@ -3,7 +3,7 @@
 use mill_fsm::level::REBALANCE;
 use mill_fsm::{Alloc, Cluster, Command, StopReason, Target, Version};
 use mill_model::spec::{Update, UpdateOrder, defaults};
-use mill_model::{AllocId, DeployId, NodeId, Phase, Timestamp, Workload};
+use mill_model::{AllocId, DeployId, Phase, Resources, Timestamp, Workload};
 use mill_scheduler::{Action, Health, Replica, Rollout, RolloutStatus, max_per_node};
 
 use super::affinity::is_parted;
@@ -164,9 +164,9 @@ impl<'a> RolloutInput<'a> {
         self
     }
 
-    /// Lets a deploy finish with as many replicas as a limit per node allows on the remaining nodes, if version `from` can't have
+    /// Lets a deploy finish with as many replicas as the remaining nodes can hold, if version `from` can't have
     /// more either. The missing ones are placed after the deploy, when a node returns.
-    pub(super) fn within_limit_per_node(mut self, from: Option<Target>, down: &DownNodes) -> Self {
+    pub(super) fn within_capacity(mut self, from: Option<Target>, down: &DownNodes) -> Self {
         let Some((to, from)) = self.to.zip(from) else { return self };
         let fewest = match self.order {
             UpdateOrder::StartFirst => 1,
@@ -188,21 +188,34 @@ impl<'a> RolloutInput<'a> {
         self
     }
 
-    /// Returns the number of replicas that a version's `max-per-node` or host ports allow now. `None` if it has neither.
+    /// Returns the number of replicas of a version for which the nodes that are up have room, in the place of the present ones.
     fn replicas_max(&self, target: Target, down: &DownNodes) -> Option<u32> {
         let runnable = self.cluster.runnables.get(&target.version.hash)?;
-        let place = runnable.place();
-        let has_host_ports = !runnable.container().host_ports().is_empty();
-        let per_node = if has_host_ports { 1 } else { max_per_node(&self.workload.name, place)? };
-        let has_replica = |node: NodeId| {
-            let mut replicas = self.cluster.allocs_of(self.workload);
-            replicas.any(|it| it.node == node && it.is_wanted() && it.status.phase != Phase::Lost)
+        let (place, container) = (runnable.place(), runnable.container());
+        let limit = if container.host_ports().is_empty() {
+            max_per_node(&self.workload.name, place)
+        } else {
+            Some(1)
         };
-        let nodes = self.cluster.nodes.values().filter(|node| {
-            let is_ready = node.takes_work() && !down.contains(&node.facts.id);
-            meets_constraints(node, place) && (is_ready || has_replica(node.facts.id))
-        });
-        Some(per_node.saturating_mul(u32::try_from(nodes.count()).ok()?))
+        let needed = container.reservation();
+
+        let mut total: u64 = 0;
+        for node in self.cluster.nodes.values().filter(|node| !down.contains(&node.facts.id)) {
+            let own = || {
+                self.cluster.allocs_of(self.workload).filter(|it| it.node == node.facts.id && it.is_live())
+            };
+            if !meets_constraints(node, place) || !node.takes_work() && !own().any(|it| it.is_wanted()) {
+                continue;
+            }
+            let room = own().map(|alloc| alloc.resources).fold(node.free(), Resources::plus);
+            let fitting = [
+                room.memory.0.checked_div(needed.memory.0),
+                room.cpu.0.checked_div(needed.cpu.0).map(u64::from),
+                limit.map(u64::from),
+            ];
+            total = total.saturating_add(fitting.into_iter().flatten().min()?);
+        }
+        u32::try_from(total).ok()
     }
 
     /// Orders the stop of the replicas that were passed over and have another version.

@@ -1,9 +1,11 @@
 //! Tests the rollback of a whole project.
 
-use mill_fsm::StepReason;
-use mill_model::ServiceSpec;
+use mill_fsm::{NewDeploy, ProjectChange, StepReason};
+use mill_model::outage::Reachability;
+use mill_model::spec::{Place, Route, UpdateOrder};
+use mill_model::{Bytes, ServiceSpec};
 
-use super::volumes::{deploy, mounting};
+use super::volumes::{deploy, mounting, three_nodes};
 use super::*;
 
 const CRASH: Failure = Failure::Exited { code: 1 };
@@ -87,8 +89,8 @@ fn queued_deploy_keeps_a_service_as_the_deploy_before_it_has_left_it() {
         world.settle("shop/web");
 
         world.begin(&shop(image, "a1"), DeployKind::Deploy);
-        let change = mill_fsm::ProjectChange {
-            deploy: mill_fsm::NewDeploy::new(DeployKind::Deploy, shop(guessed, "a2"), "test"),
+        let change = ProjectChange {
+            deploy: NewDeploy::new(DeployKind::Deploy, shop(guessed, "a2"), "test"),
             base_revision: None,
             kept: ["web".parse().unwrap()].into(),
             secrets: vec![],
@@ -104,7 +106,7 @@ fn queued_deploy_keeps_a_service_as_the_deploy_before_it_has_left_it() {
 fn rollback_returns_to_a_release_that_differs_only_in_a_route() {
     let mut world = World::new();
     let ids = [("v1", "a.test"), ("v2", "a.test"), ("v2", "b.test")].map(|(image, host)| {
-        let routes = vec![mill_model::spec::Route::new(host, "/", 80.try_into().unwrap())];
+        let routes = vec![Route::new(host, "/", 80.try_into().unwrap())];
         let web = ServiceSpec { routes, ..service("web", image, 1, &[]) };
         let id = world.begin(&project("shop", vec![web], vec![]), DeployKind::Deploy);
         world.settle("shop/web");
@@ -126,7 +128,7 @@ fn scheduled_task_gets_no_image_that_is_rolled_back_after_the_last_step() {
             assert!(world.decide() | world.work());
         }
         if is_cancelled {
-            world.apply(Command::CancelDeploy(id)).unwrap();
+            world.apply(Command::CancelDeploy { deploy: id, outcome: Outcome::Cancelled }).unwrap();
         }
         world.settle("shop/web");
         let stored = world.cluster.projects.values().flat_map(|it| it.tasks.values()).next().unwrap();
@@ -137,11 +139,9 @@ fn scheduled_task_gets_no_image_that_is_rolled_back_after_the_last_step() {
 #[test]
 fn replaced_deploy_does_not_start_the_old_database_again() {
     let shop = |db: &str, web| {
-        let mut spec = volumes::mounting("db", &["data"], false);
-        spec.container.image = format!("r.test/{db}").parse().unwrap();
         let mut web = service("web", web, 1, &["db"]);
         web.update.canary = 1;
-        project("shop", vec![spec, web], vec![])
+        project("shop", vec![database(db), web], vec![])
     };
     let mut world = World::new();
     for (db, web) in [("d1", "w1"), ("d2", "w2")] {
@@ -157,9 +157,9 @@ fn replaced_deploy_does_not_start_the_old_database_again() {
 #[test]
 fn rollback_returns_to_a_node_whose_label_was_renamed() {
     let in_zone = |image, zone: &str| {
-        let place = vec![mill_model::spec::Place::Label { label: "zone".into(), is: zone.into() }];
+        let place = vec![Place::Label { label: "zone".into(), is: zone.into() }];
         let mut web = ServiceSpec { place, ..service("web", image, 1, &[]) };
-        web.update.order = mill_model::spec::UpdateOrder::StopFirst;
+        web.update.order = UpdateOrder::StopFirst;
         project("shop", vec![web], vec![])
     };
     let mut world = World::new();
@@ -169,5 +169,35 @@ fn rollback_returns_to_a_node_whose_label_was_renamed() {
         world.begin(&in_zone(image, zone), DeployKind::Deploy);
         world.settle("shop/web");
         assert_eq!(world.images("shop/web"), ["v1"]);
+    }
+}
+
+#[test]
+fn service_that_fills_its_nodes_takes_a_fix_while_one_is_away() {
+    for (order, machine) in
+        [(UpdateOrder::StopFirst, Reachability::Unreachable), (UpdateOrder::StartFirst, Reachability::Up)]
+    {
+        let shop = |image| {
+            let mut web = service("web", image, 3, &[]);
+            web.update.order = order;
+            match order {
+                UpdateOrder::StopFirst => web.container.resources.memory = Bytes(600 << 20),
+                UpdateOrder::StartFirst => web.place = vec![Place::MaxPerNode { replicas: 1 }],
+            }
+            project("shop", vec![web], vec![])
+        };
+        let mut world = three_nodes();
+        world.begin(&shop("v1"), DeployKind::Deploy);
+        world.settle("shop/web");
+        world.down.insert(NodeId(3));
+        world.unreached.insert(NodeId(3));
+        world.probed.insert(NodeId(3), machine.into());
+        world.settle("shop/web");
+        world.pass(Timings::default().lost_replica_grace);
+        world.settle("shop/web");
+
+        let id = world.begin(&shop("v2"), DeployKind::Deploy);
+        world.settle("shop/web");
+        assert_eq!(world.deploy(id).outcome, Some(Outcome::Succeeded), "{order:?}");
     }
 }
