@@ -29,6 +29,9 @@ use super::{forward_auth, gate, headers, rules};
 /// Closed connections that a request may meet before its replica counts as tried.
 const REUSED_MAX: u32 = 8;
 
+/// Time after which a client that leaves without an answer counts against the replica. Browsers cancel many requests earlier.
+const ABANDONED_AFTER: Duration = Duration::from_secs(1);
+
 /// The sites of one thread, as pingora asks for them.
 pub(super) struct Proxy(pub(super) Arc<Worker>);
 
@@ -406,6 +409,10 @@ impl ProxyHttp for Proxy {
     }
 
     async fn logging(&self, session: &mut Session, _: Option<&Error>, visit: &mut Visit) {
+        // Otherwise a version whose requests hang would pass its canary test.
+        if visit.uncounted.is_some() && visit.begun.is_some_and(|begun| begun.elapsed() >= ABANDONED_AFTER) {
+            self.0.count_replica(visit, StatusCode::GATEWAY_TIMEOUT);
+        }
         visit.span_of(session).into_iter().for_each(|span| self.0.spans.add(span));
         let Some(path) = visit.path.as_ref().filter(|path| path.route.rules.access_log) else { return };
         let Some(left_out) = self.0.access_log.take() else { return };
