@@ -11,6 +11,7 @@ use futures::future::join_all;
 use mill_control::domains::{candidates, ttl_seconds, wanted};
 use mill_drivers_network::dns_provider::{DnsError, Records};
 use mill_drivers_system::error_chain;
+use mill_fsm::certificate::ExternalKey;
 use mill_fsm::domain::{Domain, DomainChange};
 use mill_fsm::level::DOMAIN_OWNERSHIP;
 use mill_fsm::{Cluster, Command};
@@ -77,6 +78,8 @@ struct Attempt {
     /// The domain afterwards. An admin's change of it makes another update due.
     domain: Option<Domain>,
     addresses: Addresses,
+    /// The provider's key that it has used. Only a write shows that another one works.
+    key: Option<ExternalKey>,
     failures: u32,
     next_at: Instant,
 }
@@ -125,8 +128,13 @@ impl Job for DomainRecords {
                 .get(&name)
                 .filter(|it| cluster.domains.get(&name).is_some_and(|before| before.settings == it.settings))
                 .filter(|it| !it.published.is_empty() || result.is_err());
-            let attempt =
-                Attempt { domain: domain.cloned(), addresses, failures, next_at: Instant::now() + pause };
+            let attempt = Attempt {
+                domain: domain.cloned(),
+                addresses,
+                key: cluster.certificates.dns_key.clone(),
+                failures,
+                next_at: Instant::now() + pause,
+            };
             self.attempts.insert(name.clone(), attempt);
             // Each domain has its own pause, so a failure mustn't pause the job.
             if result.is_err() {
@@ -166,6 +174,7 @@ impl DomainRecords {
             let addresses = wanted(cluster, domain, &unreachable, settling);
             let is_done = self.attempts.get(name).is_some_and(|last| {
                 last.addresses == addresses
+                    && last.key == cluster.certificates.dns_key
                     && last.domain.as_ref() == Some(domain)
                     && Instant::now() < last.next_at
             });
@@ -216,7 +225,9 @@ impl DomainRecords {
             return Err(UpdateError::NotAdded(failure.clone()));
         }
 
-        if is_first || present.addresses != *addresses {
+        let has_written = domain.failure.is_none()
+            && self.attempts.get(name).is_some_and(|last| last.key == cluster.certificates.dns_key);
+        if is_first || !has_written || present.addresses != *addresses {
             if cluster.level >= DOMAIN_OWNERSHIP {
                 if !domain.owns(&present.addresses) && present.addresses != *addresses {
                     return Err(UpdateError::Foreign(describe(&present)));

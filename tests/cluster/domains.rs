@@ -128,6 +128,21 @@ fn records_that_someone_else_has_changed_are_left_alone() {
 }
 
 #[test]
+fn new_key_of_the_provider_is_tried_at_once() {
+    run_test(async || {
+        let (nodes, records, root) = site().await;
+        root.expect("domain add shop.test", Exit::Ok).await;
+        pass(secs(5)).await;
+
+        records.refuse(Some("the token is wrong"));
+        let dns_account = Some(DnsAccount { provider: DnsProvider::Cloudflare, key: "other".to_owned() });
+        nodes[0].api().set_issuer(&SetIssuer { dns_account, ..issuer() }).await.unwrap();
+        pass(secs(5)).await;
+        assert!(root.run("domain list").await.text.contains("the token is wrong"));
+    });
+}
+
+#[test]
 fn domain_below_a_host_that_relies_on_a_wildcard_is_refused() {
     run_test(async || {
         let (_nodes, _, root) = site().await;

@@ -159,7 +159,9 @@ impl Cloudflare {
             }
         }
         result?;
-        for record in kept.into_iter().filter(|record| record.ttl != ttl && !proxied) {
+        // A call without changes is meant to show that the token may write.
+        let is_unchanged = kept.len() == addresses.len() && kept.len() == present.len();
+        for record in kept.into_iter().filter(|record| is_unchanged || record.ttl != ttl && !proxied) {
             let change = self.client.patch(self.url_of(&zone, record)).json(&json!({ "ttl": ttl }));
             self.send::<Record>(change).await?;
         }
