@@ -17,7 +17,7 @@ use crate::ui::render::nodes::labels;
 
 /// Add, change or remove node labels
 ///
-/// The `place` setting selects nodes by label. Running replicas aren't moved. Replicas waiting for a matching node
+/// The `place` setting selects nodes by label. Running replicas aren't moved, but a global service stops on a node that no longer matches. Replicas waiting for a matching node
 /// are scheduled immediately.
 ///
 /// For a node behind NAT, `public-address=203.0.113.7` sets the address in URLs and DNS advice.
