@@ -24,8 +24,10 @@ use tokio::time::{Instant, sleep};
 use tracing::warn;
 
 use super::transfers::refused;
+use crate::caller::Caller;
 use crate::refusal::rejected_write;
 use crate::router::{Answer, Call, Router};
+use crate::server::Server;
 
 /// A failover that is possible now.
 struct Failover {
@@ -39,10 +41,11 @@ pub(crate) fn serve(router: &mut Router) {
     router.serve(PREVIEW, preview).serve(FAIL_OVER, begin).serve(CONFIRM, confirm);
 }
 
-async fn preview(Call { server, .. }: Call, id: VolumeId) -> Answer<FailoverPreview> {
+async fn preview(Call { server, caller, .. }: Call, id: VolumeId) -> Answer<FailoverPreview> {
     let cluster = server.cluster();
     let view = server.view(&cluster);
     let Failover { volumes, from, to, synced_at } = check(&view, &id)?;
+    check_images(&server, &caller, &id, to).await?;
     let may_still_run = view.outages.get(&from).is_some_and(|outage| outage.machine == Reachability::Up);
     let ids: Vec<VolumeId> = ids_of((&id.project, &volumes)).collect();
     let users = ids.iter().flat_map(|id| cluster.volume_users(id));
@@ -72,6 +75,7 @@ async fn begin(Call { server, caller, .. }: Call, id: VolumeId) -> Answer<Transf
             return Ok(describe(&server.view(&cluster), active));
         }
         let Failover { volumes, from, to, .. } = check(&server.view(&cluster), &id)?;
+        check_images(&server, &caller, &id, to).await?;
         let (group, kind) = ((id.project.clone(), volumes), TransferKind::Failover { from });
         let transfer = new_transfer(cluster.next_transfer(server.now()), group, to, kind);
         match server.submit(&caller, DataCommand::BeginTransfer(transfer.clone()).into()).await? {
@@ -86,6 +90,30 @@ async fn begin(Call { server, caller, .. }: Call, id: VolumeId) -> Answer<Transf
             }
         }
     }
+}
+
+/// Asks the node that would take a mirror over whether it has the images. The state only knows that it had them once.
+async fn check_images(server: &Server, caller: &Caller, id: &VolumeId, to: NodeId) -> Answer<()> {
+    let cluster = server.cluster();
+    let Some(mirror) = cluster.mirror_of(id).filter(|mirror| mirror.has(id)) else { return Ok(()) };
+    let here = server.node_name();
+    if cluster.nodes.get(&to).is_some_and(|node| node.facts.name != here) {
+        let api = server.api_for(to, caller.passed_on())?;
+        return api.call(PREVIEW, id, &()).await.map(drop).map_err(|error| server.refusal_of(to, error));
+    }
+
+    for volume in mirror.volume_ids() {
+        let copy = cluster.mirror_copy(mirror, volume, to);
+        let state = server.backend.drivers().volumes.inspect_copy(&copy).await;
+        if !state.is_ok_and(|state| state.files.is_some_and(|files| files.size.is_some())) {
+            return Err(ApiError::new(Code::Conflict, format!("`{id}` can't fail over"))
+                .because(format!("{here} doesn't find its copy of {}", copy.volume))
+                .hint(format!(
+                    "mount the volume disk of {here}, or start the volume's own node. If both are lost, remove that node and run `mill volume restore {id}`"
+                )));
+        }
+    }
+    Ok(())
 }
 
 async fn confirm(Call { server, caller, cluster, .. }: Call, id: VolumeId) -> Answer<Volume> {

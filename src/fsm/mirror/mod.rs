@@ -147,8 +147,8 @@ pub struct MirrorRequest {
     pub epoch: MirrorEpoch,
     pub phase: MirrorPhase,
     pub step: MirrorStep,
-    /// The sizes of the primary's images. A planned volume is added only if it is among them. A secondary that
-    /// leaves names the images that it lacks, with the size 0.
+    /// The sizes of the primary's images. A planned volume is added only if it is among them. A secondary
+    /// leaves before it creates a new image, and names that with the size 0.
     pub sizes: BTreeMap<VolumeName, Bytes>,
 }
 

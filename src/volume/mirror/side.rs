@@ -335,7 +335,8 @@ fn operation_for(
         Action::Connect | Action::Resume
             if mirror.copy_complete_at.is_some() && missing_images(context, seen).next().is_some() =>
         {
-            return Some(request(context, mirror, seen, MirrorStep::Leave));
+            let missing = missing_images(context, seen).map(|name| (name.clone(), Bytes(0)));
+            return Some(write_request(context, mirror, MirrorStep::Leave, missing.collect()));
         }
         Action::Connect => MirrorOperation::Receive(members(), connection(context, mirror)?),
         Action::Resume => {
@@ -357,13 +358,19 @@ fn request(context: &Context<'_>, mirror: &Mirror, seen: &Observation, step: Mir
             sizes.extend(files.and_then(|files| files.size).map(|size| (copy.volume.name.clone(), size)));
         }
     }
-    if step == MirrorStep::Leave {
-        sizes.extend(missing_images(context, seen).map(|name| (name.clone(), Bytes(0))));
-    }
+    write_request(context, mirror, step, sizes)
+}
+
+fn write_request(
+    context: &Context<'_>,
+    mirror: &Mirror,
+    step: MirrorStep,
+    sizes: BTreeMap<VolumeName, Bytes>,
+) -> Operation {
     Operation::write(MirrorCommand::Advance(MirrorRequest {
         id: mirror.id,
         node: context.node,
-        epoch,
+        epoch: mirror.pair.epoch,
         phase: mirror.pair.phase,
         step,
         sizes,
