@@ -140,7 +140,7 @@ pub(super) fn note(cluster: &Cluster, target: &ProjectSpec, notes: &mut Notes) {
     super::affinity::note(cluster, target, notes);
 }
 
-/// Warns of each volume with backups that a config makes disposable. Data that is worth a backup is rarely a cache.
+/// Warns of each volume with backups or a mirror that a config makes disposable. Data that is worth a backup is rarely a cache.
 fn note_disposable_backups(cluster: &Cluster, target: &ProjectSpec, notes: &mut Notes) {
     let present = cluster.projects.get(&target.name);
     let present = || present.into_iter().flat_map(|project| project.services.values().map(|it| &*it.spec));
@@ -153,11 +153,16 @@ fn note_disposable_backups(cluster: &Cluster, target: &ProjectSpec, notes: &mut 
                 || cluster.volumes.get(&id).is_some_and(|it| it.backups.last.is_some());
             let is_new =
                 is_disposable(target.services.iter(), &id.name) && !is_disposable(present(), &id.name);
-            if has_backups && is_new && seen.insert(&mount.name) {
+            let copies =
+                if has_backups { Some("backups") } else { cluster.mirror_of(&id).map(|_| "a mirror") };
+            if let Some(copies) = copies
+                && is_new
+                && seen.insert(&mount.name)
+            {
                 notes.entry(service.name.clone()).or_default().push(Warning::new(
                     WarningCode::DisposableBackup,
                     format!(
-                        "{id} has backups, but starts empty if its node is unreachable for a few seconds"
+                        "{id} has {copies}, but starts empty if its node is unreachable for a few seconds"
                     ),
                     "remove `disposable` unless the data is a cache; `availability: high` mirrors it",
                 ));
@@ -236,6 +241,7 @@ fn with_present_requirements(cluster: &Cluster, target: &Arc<ProjectSpec>) -> Ar
         if let Some(required) = present_requirement(&present, service) {
             service.availability = Some(required);
         }
+        service.disposable = still_disposable(&present, service);
     }
     if cluster.level >= LEASES && target.services.iter().any(ServiceSpec::requires_high_availability) {
         mill_control::leases::assign(Arc::make_mut(&mut target));
@@ -257,6 +263,24 @@ fn present_requirement(present: &ProjectSpec, earlier: &ServiceSpec) -> Option<A
     let is_of_project =
         earlier.availability.is_none() && present.services.iter().all(|it| it.availability.is_some());
     required.find(|service| is_of_project || has_its_volume(service))?.availability
+}
+
+/// Leaves out the paths whose data the present config keeps. It may have become valuable.
+fn still_disposable(present: &ProjectSpec, earlier: &ServiceSpec) -> Vec<String> {
+    let is_kept = |path: &String| match earlier
+        .container
+        .persistent_volumes()
+        .find(|mount| Path::new(&mount.path) == Path::new(path))
+    {
+        Some(mount) => {
+            present
+                .volume_users()
+                .any(|user| user.container.persistent_volumes().any(|it| it.name == mount.name))
+                && !is_disposable(present.services.iter(), &mount.name)
+        }
+        None => present.service(&earlier.name).is_some_and(|service| !service.is_disposable(path)),
+    };
+    earlier.disposable.iter().filter(|path| !is_kept(path)).cloned().collect()
 }
 
 fn describe(FailureCause { nodes, reason, remedy, .. }: FailureCause) -> Breach {
@@ -295,7 +319,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn renamed_service_keeps_the_requirement_of_its_volume() {
+    fn renamed_service_keeps_the_protection_of_its_volume() {
         let parse = |text: &str| {
             let source = mill_config::Source { file: "", text, default_project: Some("shop") };
             mill_config::parse(&source).unwrap().spec
@@ -313,5 +337,10 @@ mod tests {
         assert_eq!(requirements(&present), [Some(Availability::High), None]);
         present.services[1].availability = Some(Availability::High);
         assert_eq!(requirements(&present), [Some(Availability::High); 2]);
+
+        let cache = ServiceSpec { disposable: vec!["/data".to_owned()], ..earlier.services[0].clone() };
+        assert!(still_disposable(&present, &cache).is_empty());
+        present.services[0].disposable.clone_from(&cache.disposable);
+        assert_eq!(still_disposable(&present, &cache), ["/data"]);
     }
 }
