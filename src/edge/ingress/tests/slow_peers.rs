@@ -162,3 +162,26 @@ async fn client_that_reads_only_after_its_upload_gets_the_early_answer() {
         format!("POST / HTTP/1.1\r\nHost: shop.test\r\nContent-Length: {LARGE}\r\n\r\n{}", "x".repeat(LARGE));
     assert_eq!(ask(&mut stream, &upload).await.0, 413);
 }
+
+#[tokio::test]
+async fn request_that_its_client_gives_up_counts_against_the_replica() {
+    let web = replica(|stream, _| async move {
+        let _open = stream;
+        std::future::pending::<()>().await;
+    })
+    .await;
+    let node = Node::new();
+    node.serve(&[("shop.test", "/", &[&web])]).await;
+
+    let mut stream = node.connect(Scheme::Http).await;
+    stream.write_all(GET).await.unwrap();
+    timeout(2 * BRIEF, stream.read_u8()).await.unwrap_err();
+    drop(stream);
+
+    let counted = async {
+        while node.ingress.traffic().replicas.get(&web.address).is_none_or(|it| it.responses[4] == 0) {
+            tokio::task::yield_now().await;
+        }
+    };
+    timeout(Duration::from_secs(30), counted).await.unwrap();
+}
