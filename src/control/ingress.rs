@@ -1,5 +1,6 @@
 //! Routes with the replicas behind them, for the ingress of a node.
 
+mod guards;
 mod handover;
 
 use std::collections::BTreeSet;
@@ -68,7 +69,7 @@ pub fn table(cluster: &Cluster, rotation: &Rotation) -> IngressTable {
             table.ports.entry(published.at).or_insert_with(|| port(cluster, rotation, &service, published));
         }
     }
-    guard_early(cluster, rotation, &mut table);
+    guards::add_for_other_versions(cluster, rotation, &mut table);
     handover::bridge(cluster, rotation, &mut table);
     table
 }
@@ -82,26 +83,6 @@ fn add_range(table: &mut IngressTable, service: &Workload, range: &PublishedPort
             .ports
             .entry(at)
             .or_insert_with(|| Arc::new(IngressPort { service: service.clone(), published, replicas }));
-    }
-}
-
-/// Adds the guards that deploys under way bring. Other routes change when the last replica is replaced, but the first new one may
-/// already have the pages that a guard is for.
-fn guard_early(cluster: &Cluster, rotation: &Rotation, table: &mut IngressTable) {
-    for deploy in cluster.active_deploys().into_values() {
-        let routes =
-            deploy.target.services.iter().flat_map(|spec| spec.routes.iter().map(move |route| (spec, route)));
-        for (spec, route) in routes.filter(|(_, route)| route.rules.is_guarded()) {
-            let service = Workload { project: deploy.project.clone(), name: spec.name.clone() };
-            let Some(host) = table.hosts.get_mut(&route.host) else { continue };
-            if host.find(&route.path).is_some_and(|open| {
-                open.service == service
-                    && (!open.route.rules.is_guarded()
-                        || route.rules.is_private() && !open.route.rules.is_private())
-            }) {
-                host.paths.insert(route.path.clone(), path(cluster, rotation, &service, spec, route));
-            }
-        }
     }
 }
 
@@ -350,5 +331,59 @@ mod tests {
         let table = table(&world.cluster, &Rotation::default());
         let is_guarded = |path| table.find("shop.test", path).unwrap().route.rules.is_guarded();
         assert_eq!((is_guarded("/"), is_guarded("/admin/users")), (false, true));
+    }
+
+    #[test]
+    fn guard_holds_on_a_new_host_below_a_weaker_one_and_while_it_changes_its_service() {
+        let route = |host, path, network: Option<&str>| {
+            let mut route = Route::new(host, path, 80.try_into().unwrap());
+            route.rules.allow_networks = network.iter().map(|it| it.parse().unwrap()).collect();
+            route
+        };
+        let shop = |image, [of_web, of_office]: [Vec<Route>; 2]| {
+            let office = ServiceSpec { name: "office".parse().unwrap(), routes: of_office, ..web(image, 80) };
+            project("shop", vec![ServiceSpec { routes: of_web, ..web("v1", 80) }, office], vec![])
+        };
+        let admin = route("a.shop.test", "/admin", Some("10.1.0.0/16"));
+        let open = route("a.shop.test", "/", None);
+        let company = route("a.shop.test", "/", Some("10.0.0.0/8"));
+        let wildcard = route("*.shop.test", "/", None);
+        for (before, after) in [
+            ([vec![open.clone(), admin.clone()], vec![]], [vec![open], vec![admin.clone()]]),
+            ([vec![], vec![company.clone()]], [vec![], vec![company, admin.clone()]]),
+            ([vec![], vec![wildcard.clone()]], [vec![], vec![wildcard, admin.clone()]]),
+        ] {
+            let mut world = World::new();
+            world.begin(&shop("v1", before), DeployKind::Deploy);
+            world.settle("shop/web");
+            world.begin(&shop("v2", after), DeployKind::Deploy);
+            while world.decide() | world.work() {
+                let table = table(&world.cluster, &Rotation::default());
+                assert_eq!(table.find("a.shop.test", "/admin").unwrap().route.rules, admin.rules);
+            }
+        }
+    }
+
+    #[test]
+    fn guard_stays_with_a_version_whose_rollback_has_failed() {
+        let mut world = World::new();
+        world.begin(&project("shop", vec![web("v1", 80)], vec![]), DeployKind::Deploy);
+        world.settle("shop/web");
+
+        let mut next = web("v2", 80);
+        next.routes[0].rules.allow_networks = vec!["10.0.0.0/8".parse().unwrap()];
+        let worker = service("worker", "broken", 1, &["web"]);
+        let id = world.begin(&project("shop", vec![next, worker], vec![]), DeployKind::Deploy);
+        while world.images("shop/web") != ["v2"; 2] {
+            assert!(world.decide() | world.work());
+        }
+        world.fails = ["v1", "broken"].map(|image| (image, mill_model::Failure::Exited { code: 1 })).into();
+        while world.deploy(id).outcome.is_none() {
+            assert!(world.decide() | world.work());
+        }
+
+        assert!(world.images("shop/web").contains(&"v2".to_owned()));
+        let table = table(&world.cluster, &Rotation::default());
+        assert!(table.find("shop.test", "/").unwrap().route.rules.is_private());
     }
 }

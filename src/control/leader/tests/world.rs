@@ -308,7 +308,7 @@ impl World {
         self.cluster.allocs.values().filter(healthy).map(|alloc| alloc.id.clone()).collect()
     }
 
-    pub(super) fn images(&self, workload: &str) -> Vec<String> {
+    pub(crate) fn images(&self, workload: &str) -> Vec<String> {
         let image = |id: &AllocId| {
             let hash = self.cluster.allocs[id].version.hash;
             self.cluster.runnables[&hash].container().image.repository.clone()
