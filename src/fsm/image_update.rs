@@ -178,7 +178,7 @@ impl Cluster {
     }
 
     /// Makes `compose up` keep the images that run after the deploy, whether it succeeds or not.
-    fn forget_resolved_images(&mut self, project: &ProjectName, names: &BTreeSet<WorkloadName>) {
+    pub(crate) fn forget_resolved_images(&mut self, project: &ProjectName, names: &BTreeSet<WorkloadName>) {
         if let Some(origin) = self.origins.get_mut(project) {
             origin.images.retain(|name, _| !names.contains(name));
         }

@@ -337,6 +337,9 @@ pub(crate) const LATE_KEPT_SERVICES: u32 = 29;
 /// The first level at which a task for later runs is stored only when its deploy has succeeded.
 pub(crate) const LATE_TASKS: u32 = 29;
 
+/// The first level at which `compose up` keeps the images of a rollback, and nodes keep their copies of the previous release.
+pub(crate) const ROLLBACK_IMAGES: u32 = 29;
+
 /// The first level at which a replica can hold a lease. Nodes below it would let it run on without one.
 pub const LEASES: u32 = 29;
 

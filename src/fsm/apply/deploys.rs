@@ -7,9 +7,9 @@ use mill_model::{DeployId, ProjectName, ProjectSpec, Workload, WorkloadName, lim
 
 use crate::cluster::Cluster;
 use crate::command::{ApplyResult, CommandOutput};
-use crate::deploy::{Deploy, Outcome, StepState};
+use crate::deploy::{Change, Deploy, DeployKind, Outcome, StepState};
 use crate::event::EventKind;
-use crate::level::{KEPT_RELEASES, RUN_STATES};
+use crate::level::{KEPT_RELEASES, ROLLBACK_IMAGES, RUN_STATES};
 use crate::project::{DeployRecord, Project};
 use crate::project_change::NewDeploy;
 use crate::rejected::Rejected;
@@ -137,6 +137,7 @@ impl Cluster {
         deploy.ended_at = Some(self.time);
         if outcome == Outcome::Succeeded {
             self.adopt_deferred_tasks(&deploy);
+            self.keep_rolled_back_images(&deploy);
         }
         self.remember(&deploy, outcome);
         self.end_renewals(&deploy);
@@ -158,6 +159,14 @@ impl Cluster {
         self.prune_secrets();
         self.forget_certificates();
         Ok(CommandOutput::Plain)
+    }
+
+    /// The images that the last request has resolved are those that a rollback has just replaced.
+    fn keep_rolled_back_images(&mut self, deploy: &Deploy) {
+        if self.level >= ROLLBACK_IMAGES && matches!(deploy.kind, DeployKind::Rollback { .. }) {
+            let changed = deploy.steps.values().filter(|step| step.change != Change::Nothing);
+            self.forget_resolved_images(&deploy.project, &changed.map(|step| step.name.clone()).collect());
+        }
     }
 
     fn remember(&mut self, deploy: &Deploy, outcome: Outcome) {
