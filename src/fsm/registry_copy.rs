@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use mill_model::limits::IMAGE_COPIES;
-use mill_model::{ContainerSpec, ImageRef, NodeId, ServiceSpec};
+use mill_model::{ContainerSpec, Digest, ImageRef, NodeId, ServiceSpec};
 
+use crate::level::ROLLBACK_IMAGES;
 use crate::{Cluster, CommandOutput};
 
 /// The share that one node has in keeping an image.
@@ -33,7 +34,20 @@ impl Cluster {
             .flat_map(ContainerSpec::images)
             .filter(|image| image.digest.is_some() && image.pushed_repository().is_none())
             .map(ImageRef::untagged)
+            .chain(self.images_for_rollbacks())
             .collect()
+    }
+
+    /// Lists the copies of each project's previous images. A rollback may choose a node that has never run them.
+    fn images_for_rollbacks(&self) -> Vec<ImageRef> {
+        if self.level < ROLLBACK_IMAGES || self.nodes.len() == 1 {
+            return vec![];
+        }
+        let running = self.projects.values().filter(|project| !project.services.is_empty());
+        let recent: BTreeSet<&Digest> = running.flat_map(|project| project.recent_images(2)).collect();
+        let is_recent =
+            |image: &&ImageRef| image.digest.as_ref().is_some_and(|digest| recent.contains(digest));
+        self.registry_copies.keys().filter(is_recent).cloned().collect()
     }
 
     /// The members that have a copy of an image, whether it was pushed or comes from a registry.
