@@ -8,7 +8,7 @@ use std::{fs, io};
 
 use mill_api::recovery::Backup;
 use mill_api::secrets::Value;
-use mill_control::backups::{History, foreign_writer};
+use mill_control::backups::{History, foreign_directory, foreign_writer};
 use mill_drivers_pki::certificates::ClusterKeys;
 use mill_drivers_pki::seal::Seal;
 use mill_drivers_storage::store::{
@@ -117,6 +117,11 @@ impl OpenStore {
 /// Refuses new data for a project directory that another project writes to, or that contains the backup store. It must run on the
 /// directory's node, and before the transfer commits.
 pub async fn check_replaceable(cluster: &Cluster, id: &VolumeId) -> io::Result<()> {
+    if let Some(other) = foreign_directory(cluster, id) {
+        return Err(io::Error::other(format!(
+            "{other} has the same path on this node, and its files would be replaced. Choose another node with `--node`"
+        )));
+    }
     if let Some(writer) = foreign_writer(cluster, id) {
         return Err(io::Error::other(format!(
             "{writer} writes to the directory of {id}, and a transfer stops only the services of its own project. Run `mill stop {writer}` first"

@@ -23,8 +23,9 @@ use mill_fsm::backup::{BackupFailure, BackupStatus, BackupStore};
 use mill_fsm::level::BACKUP_SETS;
 use mill_fsm::volume::Volume;
 use mill_model::schedule::{NEVER, next_time};
+use mill_model::spec::paths_overlap;
 use mill_model::text::short_id;
-use mill_model::{Timestamp, Timings, VolumeId, Workload};
+use mill_model::{ContainerSpec, Timestamp, Timings, VolumeId, Workload};
 
 pub use before_deploy::{due_before, due_before_update, left_to_cluster};
 pub use history::History;
@@ -116,20 +117,37 @@ pub fn set_of(cluster: &Cluster, id: &VolumeId) -> BTreeSet<VolumeId> {
     set
 }
 
-/// Returns a workload of another project that writes within a directory. It would keep writing to files that a restore has removed.
-/// The recovery of a lost cluster doesn't wait for it, because both projects may restore the directory.
-pub fn foreign_writer<'a>(cluster: &'a Cluster, id: &VolumeId) -> Option<&'a Workload> {
+/// Returns a workload of another project whose files would be replaced with those of a directory, on the node that gets them.
+/// The recovery of a lost cluster doesn't wait for it: [`recovery::begin`] lets only projects that shared a directory restore it.
+pub fn foreign_writer(cluster: &Cluster, id: &VolumeId) -> Option<Workload> {
     let volume = cluster.volumes.get(id).filter(|_| !cluster.recovery.pending.contains(id))?;
     let directory = volume.directory.as_ref()?;
+    let node = cluster.transfer_of(id).map_or(volume.node, |transfer| transfer.to);
+    let writes = |container: &ContainerSpec| {
+        container.writable_mounts().any(|mount| paths_overlap(&mount.source, directory))
+    };
+
+    let mut running = cluster.allocs_on(node).filter(|it| it.is_live() && it.workload.project != id.project);
+    running
+        .find(|alloc| cluster.runnables.get(&alloc.version.hash).is_some_and(|it| writes(it.container())))
+        .map(|alloc| alloc.workload.clone())
+}
+
+/// Returns another project's directory that a restore on another node would replace, although the two never shared their files.
+pub fn foreign_directory<'a>(cluster: &'a Cluster, id: &VolumeId) -> Option<&'a VolumeId> {
+    let volume = cluster.volumes.get(id).filter(|_| !cluster.recovery.pending.contains(id))?;
+    let to = cluster.transfer_of(id).map(|transfer| transfer.to).filter(|to| *to != volume.node)?;
     let mut others =
-        cluster.allocs_on(volume.node).filter(|it| it.is_live() && it.workload.project != id.project);
-    let writer = others.find(|alloc| {
-        let container = cluster.runnables.get(&alloc.version.hash).map(|it| it.container());
-        container.is_some_and(|it| {
-            it.writable_mounts().any(|mount| Path::new(&mount.source).starts_with(directory))
-        })
-    });
-    writer.map(|alloc| &alloc.workload)
+        cluster.volumes.iter().filter(|(other, it)| other.project != id.project && it.node == to);
+    others.find(|(_, other)| overlap(volume, other)).map(|(other, _)| other)
+}
+
+fn overlap(first: &Volume, second: &Volume) -> bool {
+    first
+        .directory
+        .as_ref()
+        .zip(second.directory.as_ref())
+        .is_some_and(|(one, other)| paths_overlap(one, other))
 }
 
 /// The time at which the leader should save the cluster's state. Backups of volumes wait for that, so a clock that was set back

@@ -23,8 +23,17 @@ pub fn begin(cluster: &mut Cluster, as_of: Option<Timestamp>) {
     let mut recovery = VolumeRecovery { as_of, awaits_store: true, ..VolumeRecovery::default() };
     for (id, volume) in cluster.volumes.iter().filter(|(_, it)| it.backing().is_on_node() && needs_backup(it))
     {
+        let is_rival = |other: &&VolumeId| {
+            cluster.volumes.get(*other).is_some_and(|it| it.node != volume.node && super::overlap(it, volume))
+        };
         if !cluster.is_former_directory(id) {
-            recovery.pending.insert(id.clone());
+            if let Some(rival) = recovery.pending.iter().find(is_rival) {
+                let reason =
+                    format!("{rival} had the same path on another node. Add a node, and restore it there");
+                recovery.failures.insert(id.clone(), reason);
+            } else {
+                recovery.pending.insert(id.clone());
+            }
         } else if volume.backups.last.is_some() && awaits_deploy(cluster, id) {
             let reason = "its project is down, and a directory can be restored only while it is mounted";
             recovery.failures.insert(id.clone(), reason.to_owned());

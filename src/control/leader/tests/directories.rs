@@ -7,7 +7,7 @@ use mill_model::spec::{MountAccess, NodeMount, Place, pinned_node};
 
 use super::volumes::{deploy, three_nodes};
 use super::*;
-use crate::backups::{foreign_writer, unsaved_mounts};
+use crate::backups::{foreign_directory, foreign_writer, recovery, unsaved_mounts};
 use crate::leader::transfers::{choose_node, due_moves, new_transfer, pass_over};
 
 fn id() -> VolumeId {
@@ -103,10 +103,32 @@ fn users_of_a_lost_directory_follow_its_restore_also_in_a_rollback() {
 fn writer_of_another_project_is_found_and_its_reader_is_not() {
     let mut world = three_nodes();
     deploy(&mut world, services(true));
-    for (read_only, expected) in [(true, None), (false, Some("jobs/worker"))] {
-        let worker = with_mount("worker", "/srv/uploads/queue", read_only);
+    let writer = Some("jobs/worker");
+    for (path, read_only, expected) in
+        [("/srv", true, None), ("/srv/uploads/queue", false, writer), ("/srv", false, writer)]
+    {
+        let worker = with_mount("worker", path, read_only);
         world.begin(&project("jobs", vec![worker], vec![]), DeployKind::Deploy);
         world.settle("jobs/worker");
-        assert_eq!(foreign_writer(&world.cluster, &id()).map(ToString::to_string).as_deref(), expected);
+        assert_eq!(foreign_writer(&world.cluster, &id()).map(|it| it.to_string()).as_deref(), expected);
     }
+}
+
+#[test]
+fn directory_of_a_lost_node_does_not_replace_that_of_another_project_with_its_path() {
+    let mut world = three_nodes();
+    deploy(&mut world, services(true));
+    let mut other = services(true).remove(1);
+    other.place = vec![Place::Node { name: "node-3".parse().unwrap() }];
+    world.begin(&project("crm", vec![other], vec![]), DeployKind::Deploy);
+    world.settle("crm/web");
+
+    let mut lost = world.cluster.clone();
+    recovery::begin(&mut lost, None);
+    assert!(lost.recovery.failures.keys().eq([&id()]) && lost.recovery.pending.len() == 1);
+
+    world.apply(Command::RemoveNode(NodeId(2))).unwrap();
+    begin_restore(&mut world, NodeId(3)).unwrap();
+    assert_eq!(foreign_directory(&world.cluster, &id()).unwrap().to_string(), "crm/uploads");
+    assert_eq!(foreign_writer(&world.cluster, &id()).unwrap().to_string(), "crm/web");
 }
