@@ -230,6 +230,15 @@ pub(super) async fn read_state(
     if let Some(damage) = damage.first() {
         ui.say(&format!("warning: {damage}, and may have been a newer backup"))?;
     }
+    // A first attempt with an old backup saves its state as the newest.
+    if let Some(earlier) = states.iter().rfind(|it| named.is_none() && it.series != chosen.series) {
+        ui.say(&format!(
+            "warning: this state is of a cluster that was itself restored. If that began with an old backup, use `--from {}`: \
+             the original's last state, from {}",
+            short_id(&earlier.id),
+            earlier.at
+        ))?;
+    }
     ui.say(&format!("reading the cluster's state from {}", chosen.at))?;
 
     let directory = temporary()?;
