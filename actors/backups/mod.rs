@@ -109,7 +109,9 @@ impl Actor for Backups {
 impl Backups {
     fn look(&mut self, ctx: &ActorContext<Self>) {
         let is_due = self.due.is_some_and(|due| due <= self.args.clock.now());
-        if is_due && self.args.published.cluster.borrow().is_bootstrapped() {
+        // A rehearsal may have the real cluster's directory, and would displace its files.
+        let is_real = |cluster: &mill_fsm::Cluster| cluster.is_bootstrapped() && !cluster.is_rehearsal;
+        if is_due && is_real(&self.args.published.cluster.borrow()) {
             self.writing = Some(ctx.spawn_task("write", (self.args.plan.write)(), Msg::Written));
             self.timer = Some(ctx.send_after(ctx.timings().backup_retry, Msg::Look));
         } else {
