@@ -166,7 +166,21 @@ pub(super) fn read_archive(
         io::copy(&mut packed, &mut io::sink())?;
         allowed.set(ARCHIVE_HEADER_BYTES_MAX);
     }
+    check_end_mark(archive.into_inner().input)?;
     writer.finish()
+}
+
+/// The mark has two blocks of zeros. The `tar` crate stops at the first, which may be a header that was destroyed.
+fn check_end_mark(input: impl Read) -> io::Result<()> {
+    let mut second = vec![];
+    input.take(size_of::<Header>() as u64).read_to_end(&mut second)?;
+    if second.iter().any(|byte| *byte != 0) {
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            "it is damaged: an entry has lost its header",
+        ));
+    }
+    Ok(())
 }
 
 /// `None` for devices, and for records about the whole archive.
@@ -192,6 +206,14 @@ fn entry_of(
         EntryType::Symlink => Kind::Symlink { target: names::path(link) },
         EntryType::Link => Kind::HardLink { first: renamed(names::entry(link)?) },
         EntryType::Fifo => Kind::Pipe,
+        // GNU tar writes these with `--listed-incremental` and `--multi-volume`.
+        other if other.as_byte() == b'D' => Kind::Directory,
+        other if other.as_byte() == b'M' => {
+            return Err(io::Error::new(
+                io::ErrorKind::Unsupported,
+                "it is one part of a multi-volume archive",
+            ));
+        }
         _ => return Ok(None),
     };
     let unsupported = |what: &str| {

@@ -226,3 +226,22 @@ fn paths_beyond_the_limit_of_the_kernel_are_copied_updated_and_removed() {
         "{error}"
     );
 }
+
+#[test]
+fn incremental_archive_keeps_its_directories_and_a_lost_header_is_refused() {
+    let [from, to] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    fs::create_dir(from.path().join("empty")).unwrap();
+    fs::write(from.path().join("rows"), "rows").unwrap();
+    let tar = Command::new("tar").args(["-c", "--incremental", "."]).current_dir(&from).output();
+    let mut archive = tar.unwrap().stdout;
+    let unpack = |archive: &[u8]| {
+        let mut writer = TreeWriter::new(File::open(to.path()).unwrap(), Ownership::Exact);
+        read_archive(archive, &mut writer, None, &|| false)
+    };
+    unpack(&archive).unwrap();
+    assert!(to.path().join("empty").is_dir());
+
+    let header = archive.chunks_mut(512).find(|block| block.starts_with(b"./rows")).unwrap();
+    header.fill(0);
+    assert!(unpack(&archive).unwrap_err().to_string().contains("lost its header"));
+}
