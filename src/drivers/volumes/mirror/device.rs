@@ -56,7 +56,8 @@ impl MirrorDevice {
     pub(crate) fn inspect(&self, copy: &MirrorCopy) -> io::Result<CopyState> {
         let mut resource = self.resource()?;
         if let Some(resource) = &mut resource
-            && resource.minor.is_some_and(|minor| self.has_other_image(minor).unwrap_or(false))
+            && (resource.minor.is_some_and(|minor| self.has_other_image(minor).unwrap_or(false))
+                || self.is_truncated(resource.size))
         {
             resource.state.disk = DiskState::Failed;
         }
@@ -347,6 +348,11 @@ impl MirrorDevice {
             }
         }
         Ok(true)
+    }
+
+    /// The loop device of a truncated image reads zeros, and reports no error.
+    fn is_truncated(&self, device_size: Bytes) -> bool {
+        self.usable_size().is_ok_and(|size| size < device_size)
     }
 
     fn usable_size(&self) -> io::Result<Bytes> {
