@@ -18,6 +18,7 @@ use mill_model::{AllocId, Bytes, NodeId, ProjectName, Timestamp, TransferId, Vol
 use crate::alloc::Alloc;
 use crate::cluster::Cluster;
 use crate::data_origin::DataOrigin;
+use crate::level::MIRROR_CHANGES;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Transfer {
@@ -226,20 +227,28 @@ impl Cluster {
 
     /// A volume and all others that need the same node, because of their users or their mirror.
     pub fn tied_volumes(&self, volume: &VolumeId) -> BTreeSet<VolumeName> {
-        let mut groups = self.groups_by_use(volume);
+        self.with_mirrors(volume, self.groups_by_use(volume, OneOffTasks::Tie))
+    }
+
+    /// As [`Self::tied_volumes`], for a failover. A task that was started by hand ends with its node.
+    pub(crate) fn volumes_failing_over_together(&self, volume: &VolumeId) -> BTreeSet<VolumeName> {
+        self.with_mirrors(volume, self.groups_by_use(volume, OneOffTasks::Ignore))
+    }
+
+    fn with_mirrors(&self, volume: &VolumeId, mut groups: Vec<BTreeSet<VolumeName>>) -> BTreeSet<VolumeName> {
         for mirror in self.mirrors.values().filter(|mirror| mirror.project == volume.project) {
             groups.push_mut(BTreeSet::new()).extend(mirror.volumes.keys().cloned());
         }
         connected(volume, groups)
     }
 
-    /// As [`Self::tied_volumes`], without the ties of mirrors.
+    /// As [`Self::volumes_failing_over_together`], without the ties of mirrors.
     pub(crate) fn volumes_used_together(&self, volume: &VolumeId) -> BTreeSet<VolumeName> {
-        connected(volume, self.groups_by_use(volume))
+        connected(volume, self.groups_by_use(volume, OneOffTasks::Ignore))
     }
 
     /// The volumes that each user in a volume's project needs: by the present config, a deploy's, or as it runs.
-    fn groups_by_use(&self, volume: &VolumeId) -> Vec<BTreeSet<VolumeName>> {
+    fn groups_by_use(&self, volume: &VolumeId, one_off: OneOffTasks) -> Vec<BTreeSet<VolumeName>> {
         let project = self.projects.get(&volume.project).into_iter();
         let present = project.flat_map(|project| {
             let services = project.services.values().map(|service| &service.spec.container);
@@ -251,6 +260,8 @@ impl Cluster {
             .filter(|deploy| deploy.outcome.is_none() && deploy.project == volume.project);
         let live =
             self.allocs.values().filter(|alloc| alloc.is_live() && alloc.workload.project == volume.project);
+        let has_tasks = one_off == OneOffTasks::Tie || self.level < MIRROR_CHANGES;
+        let live = live.filter(|alloc| has_tasks || !alloc.is_task);
         let running = live.filter_map(|alloc| Some(self.runnables.get(&alloc.version.hash)?.container()));
         let containers = present.chain(deploys.flat_map(|deploy| deploy.target.containers())).chain(running);
         containers
@@ -261,6 +272,13 @@ impl Cluster {
             .filter(|names: &BTreeSet<_>| names.len() > 1)
             .collect()
     }
+}
+
+/// Says whether a running task ties its volumes although the config doesn't.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OneOffTasks {
+    Tie,
+    Ignore,
 }
 
 /// Returns a volume with all that a chain of groups connects it to.

@@ -289,9 +289,9 @@ impl Cluster {
     /// Returns a volume outside of a mirror that its users need on the same node. It prevents a failover.
     ///
     /// A directory doesn't count. Only tasks and exempt services can have one, and they wait for its node. Nor does a new
-    /// volume without data, which is created again, or one that only a spawned task mounts.
+    /// volume without data, which is created again, or one that only a spawned task ties to it.
     pub fn unmirrored_neighbour(&self, mirror: &Mirror) -> Option<VolumeId> {
-        let tied = self.tied_volumes(&mirror.volume_ids().next()?);
+        let tied = self.volumes_failing_over_together(&mirror.volume_ids().next()?);
         let mut others = tied.iter().map(|name| VolumeId::new(&mirror.project, name));
         others.find(|id| {
             let is_apart = |node| Some(node) != mirror.pair.secondary && self.nodes.contains_key(&node);
@@ -299,7 +299,6 @@ impl Cluster {
                 && self.volumes.get(id).is_some_and(|it| {
                     !it.is_deleted && !it.is_host_path() && !it.is_blank() && is_apart(it.node)
                 })
-                && !(self.level >= MIRROR_CHANGES && self.is_only_for_spawned_tasks(id))
         })
     }
 

@@ -101,18 +101,6 @@ impl Cluster {
             || self.level >= MIRROR_CHANGES && by_coming_config()
     }
 
-    /// Returns true if only tasks that were started by hand mount a volume. They end with their node.
-    pub(super) fn is_only_for_spawned_tasks(&self, id: &VolumeId) -> bool {
-        let has_mount = |spec: &ProjectSpec| {
-            spec.containers().flat_map(|it| it.persistent_volumes()).any(|it| it.name == id.name)
-        };
-        let mut users = self.volume_users(id).peekable();
-        users.peek().is_some()
-            && users.all(|(user, _)| user.is_task)
-            && !self.projects.get(&id.project).is_some_and(|project| has_mount(&project.spec()))
-            && !self.active_deploy(&id.project).is_some_and(|deploy| has_mount(&deploy.target))
-    }
-
     pub(crate) fn can_await_mirror(&self, node: NodeId) -> bool {
         self.level >= MIRROR_CHANGES && self.can_mirror(node)
     }
