@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use mill_api::backups::{LIST, RecoveryFailure, STORE, StoredBackup};
+use mill_api::routes::PortState;
 use mill_api::services::{Service, ServiceState};
 use mill_api::transfers::{self, TransferQuery, TransferState};
 use mill_api::volumes::Volume;
@@ -62,8 +63,28 @@ pub(super) async fn follow(
             format!("the data is restored, but {} can't run yet", count(down.len(), "service")),
         )
         .hint(format!("`mill why {workload}` shows the next step"))),
-        (None, None) => ui.say(&format!("all services are running again after {}", duration(begun.elapsed()))),
+        (None, None) => {
+            warn_of_closed_ports(ui, api).await?;
+            ui.say(&format!("all services are running again after {}", duration(begun.elapsed())))
+        }
     }
+}
+
+/// Names the ports that are published only on an address of a lost node.
+async fn warn_of_closed_ports(ui: &mut Ui<'_>, api: &Api) -> Result<(), CliError> {
+    let mut projects = BTreeSet::new();
+    projects.extend(api.services().await?.into_iter().map(|service| service.workload.project));
+    for project in projects {
+        let all = api.project_ports(&project).await.unwrap_or_default();
+        let is_nowhere = |port| all.iter().all(|it| it.port != port || it.state == PortState::Elsewhere);
+        if let Some(closed) = all.iter().find(|status| is_nowhere(status.port)) {
+            ui.say(&format!(
+                "warning: port {} of {project} is closed, because no node has its address; correct that, and deploy again",
+                closed.port
+            ))?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns the volumes that weren't restored.
