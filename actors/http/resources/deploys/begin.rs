@@ -197,13 +197,14 @@ async fn remove(
     } else {
         DeployKind::Deploy
     };
+    let warnings = mill_views::exposure::removed_protections(&cluster, &spec);
     let wanted = DeployIntent {
         grace,
         kept: spec.workloads().map(|(name, ..)| name.clone()).collect(),
         preconditions: Preconditions { revision: Some(cluster.revision(&name)), keeps_data: false },
         ..DeployIntent::new(kind, Arc::new(spec))
     };
-    begin(&server, caller, wanted).await
+    Ok(Deploy { warnings, ..begin(&server, caller, wanted).await? })
 }
 
 async fn remove_project(
