@@ -262,7 +262,7 @@ impl World {
         let Decision { commands, fetches, wake } = decision;
         let round = wake.map_or(timings.leader_round, |wake| wake.since(now).min(timings.leader_round));
         self.due_in(u64::try_from(round.as_millis()).unwrap_or(1000), Due::Round(timer));
-        self.judge_decision(&cluster, &commands)?;
+        self.judge_decision(&cluster, &down, &commands)?;
         self.judge_losses(&cluster, &commands)?;
         for command in &commands {
             self.tally.moved += u64::from(matches!(command, Command::MoveReplica(_)));

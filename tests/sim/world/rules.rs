@@ -9,7 +9,7 @@ use mill_consensus::Payload;
 use mill_fsm::command::NewAlloc;
 use mill_fsm::{Alloc, Cluster, Command, Runnable, StepState, Target};
 use mill_model::spec::{Place, Update, UpdateOrder};
-use mill_model::{AllocId, Failure, Phase, Workload};
+use mill_model::{AllocId, Failure, NodeId, Phase, Workload};
 
 use super::{SimResult, World, broken};
 use crate::environment::{Container, Name};
@@ -140,7 +140,12 @@ impl World {
     }
 
     /// Checks the leader's decision before any part of it is proposed.
-    pub(crate) fn judge_decision(&mut self, cluster: &Cluster, commands: &[Command]) -> SimResult {
+    pub(crate) fn judge_decision(
+        &mut self,
+        cluster: &Cluster,
+        down: &BTreeSet<NodeId>,
+        commands: &[Command],
+    ) -> SimResult {
         self.judge_affinity(cluster, commands)?;
         let mut stopped: BTreeMap<&Workload, BTreeSet<&AllocId>> = BTreeMap::new();
         for command in commands {
@@ -154,7 +159,7 @@ impl World {
             }
         }
         stopped.into_iter().try_for_each(|(workload, stopped)| {
-            let loss = Loss { cluster, workload, stopped };
+            let loss = Loss { cluster, down, workload, stopped };
             match self.complaint(&loss) {
                 Some(complaint) => broken(format!("{workload}: {complaint}")),
                 None => Ok(()),
@@ -263,6 +268,8 @@ impl World {
 /// Replicas that a decision stops.
 struct Loss<'a> {
     cluster: &'a Cluster,
+    /// The nodes whose daemons the leader has given up.
+    down: &'a BTreeSet<NodeId>,
     workload: &'a Workload,
     stopped: BTreeSet<&'a AllocId>,
 }
@@ -275,12 +282,13 @@ impl Loss<'_> {
         (there.len(), there.iter().filter(|alloc| !self.stopped.contains(&alloc.id)).count())
     }
 
-    /// Returns the number of replicas that a version's limit per node allows on the nodes that run the service now.
+    /// Returns the number of replicas that a version's limit per node allows on the nodes that run the service and are up.
     fn replicas_max(&self, target: Target) -> Option<u32> {
         let place = self.cluster.runnables.get(&target.version.hash)?.place();
         let running =
             self.cluster.allocs_of(self.workload).filter(|it| it.is_live() && it.status.phase != Phase::Lost);
-        let nodes: BTreeSet<_> = running.map(|alloc| alloc.node).collect();
+        let nodes: BTreeSet<_> =
+            running.map(|alloc| alloc.node).filter(|node| !self.down.contains(node)).collect();
         let per_node = place.iter().find_map(|rule| match rule {
             Place::MaxPerNode { replicas } => Some(*replicas),
             Place::ApartFrom { service } if *service == self.workload.name => Some(1),
