@@ -161,7 +161,15 @@ impl World {
         stopped.into_iter().try_for_each(|(workload, stopped)| {
             let loss = Loss { cluster, down, workload, stopped };
             match self.complaint(&loss) {
-                Some(complaint) => broken(format!("{workload}: {complaint}")),
+                Some(complaint) => {
+                    let describe = |it: &Arc<Alloc>| {
+                        let fate = if loss.stopped.contains(&it.id) { ", to be stopped" } else { "" };
+                        format!("{} on {} is {}{fate}", it.id, it.node, it.status.phase)
+                    };
+                    let replicas: Vec<String> =
+                        cluster.allocs_of(workload).filter(|it| it.is_wanted()).map(describe).collect();
+                    broken(format!("{workload}: {complaint} ({}; down: {down:?})", replicas.join("; ")))
+                }
                 None => Ok(()),
             }
         })
