@@ -295,6 +295,9 @@ impl Loss<'_> {
         let place = self.cluster.runnables.get(&target.version.hash)?.place();
         let running =
             self.cluster.allocs_of(self.workload).filter(|it| it.is_live() && it.status.phase != Phase::Lost);
+        // A drained node gets no successor for a replica that it has stopped.
+        let takes_work = |node| self.cluster.nodes.get(&node).is_some_and(mill_fsm::Node::takes_work);
+        let running = running.filter(|it| it.is_wanted() || takes_work(it.node));
         let nodes: BTreeSet<_> =
             running.map(|alloc| alloc.node).filter(|node| !self.down.contains(node)).collect();
         let per_node = place.iter().find_map(|rule| match rule {
