@@ -1,7 +1,10 @@
 //! Files reach a volume by a move, an import and a restore, whichever node is asked and whichever is killed meanwhile.
 
-use std::fs::{self, File};
+use std::fs::{self, File, Permissions};
+use std::io::Cursor;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
+use std::process::Command;
 use std::time::Duration;
 
 use mill_api::adoption::{MIRROR, MirrorPass, MirrorQuery};
@@ -234,6 +237,21 @@ async fn import(api: &Api, parts: archive::Parts) -> Transfer {
     let begun = begin(api, TransferKind::Import, None).await;
     drop(api.archive(UPLOAD, &id(), &UploadQuery::default()).await.unwrap().send(parts).await);
     ended(api, &begun).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn archive_without_a_top_entry_keeps_the_mode_of_the_root() {
+    let (town, _, by) = with_database(48).await;
+    let root = async || only_copy(&town).await.1.parent().unwrap().to_owned();
+    fs::set_permissions(root().await, Permissions::from_mode(0o770)).unwrap();
+    let source = tempfile::tempdir().unwrap();
+    fs::write(source.path().join("rows"), "imported").unwrap();
+    let tar = Command::new("tar").args(["-c", "rows"]).current_dir(&source).output().unwrap();
+    tokio::time::resume();
+
+    let done = import(&town.machines[by].api(), archive::read(Cursor::new(tar.stdout))).await;
+    assert_eq!(done.state, TransferState::Done);
+    assert_eq!(fs::metadata(root().await).unwrap().permissions().mode() & 0o777, 0o770);
 }
 
 #[tokio::test(start_paused = true)]

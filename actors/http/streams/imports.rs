@@ -1,6 +1,7 @@
 //! Fills the new copy of an imported volume, from a client's archive or from a directory of the node.
 
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -15,6 +16,7 @@ use mill_api::transfers::{self, UploadQuery};
 use mill_api::{ApiError, Code};
 use mill_drivers_storage::tree::sync::{Original, TreeCopy};
 use mill_drivers_storage::tree::{self, Attributes, Entry, Kind, Ownership, TreeWriter};
+use mill_drivers_storage::volumes::NewCopy;
 use mill_drivers_system::error_chain;
 use mill_drivers_system::files::off_thread;
 use mill_fsm::level::ADOPTIONS;
@@ -143,12 +145,7 @@ async fn stage(
     let ownership =
         query.uid.map_or(Ownership::Exact, |uid| Ownership::Given { uid, gid: query.gid.unwrap_or(uid) });
     let mut writer = TreeWriter::for_volume(&directory, copy.size, ownership)?;
-    // An archive needn't have an entry for its top.
-    let attributes = Attributes {
-        mode: 0o755,
-        modified: ((copy.stamp.0 / 1000).cast_signed(), 0),
-        ..Attributes::default()
-    };
+    let attributes = default_top(server, id, copy).await;
     writer.create(&Entry { path: Default::default(), kind: Kind::Directory, attributes })?;
     let writer = receive(server, socket, (writer, None), done).await?;
     check_fits(&server.cluster(), id, directory.clone()).await?;
@@ -160,6 +157,24 @@ async fn stage(
         writer.sync()
     };
     off_thread(finish).await?
+}
+
+/// Returns the attributes of the volume's root for an archive that has no entry for it, such as that of `tar -c *`. The present
+/// owner and mode stay, so that a service without root can still write.
+async fn default_top(server: &Server, id: &VolumeId, copy: NewCopy) -> Attributes {
+    let directory = server.cluster().volumes.get(id).and_then(|volume| volume.directory.clone());
+    let present = async {
+        let stamp = copy.replaces?;
+        match directory {
+            Some(directory) => tokio::fs::metadata(directory).await.ok(),
+            None => {
+                let volume = server.backend.drivers().volumes.open(id, stamp).await.ok()?;
+                tokio::fs::metadata(&volume.path).await.ok()
+            }
+        }
+    };
+    let (mode, uid, gid) = present.await.map_or((0o755, 0, 0), |it| (it.mode() & 0o7777, it.uid(), it.gid()));
+    Attributes { mode, uid, gid, modified: ((copy.stamp.0 / 1000).cast_signed(), 0), extended: vec![] }
 }
 
 /// A `tar` that fails still writes a valid, empty archive. Directories alone may start a new volume, but don't replace data.
