@@ -33,15 +33,18 @@ pub fn monitored<'a>(cluster: &Cluster, deploy: &'a Deploy) -> Vec<Trial<'a>> {
         )
         && deploy.is_active()
         && deploy.cancelled.is_none()
-        && deploy.watch.is_none()
         && deploy.steps.values().all(|step| step.state == StepState::Done);
     if !is_due {
         return vec![];
     }
 
     let since = deploy.steps.values().map(|step| step.since).max().unwrap_or_default();
-    let trial =
-        |step| Some(Trial { step, is_canary: false, since, until: Some(since.after(period(deploy, step)?)) });
+    let trial = |step| {
+        // A watch notices the same crashes, for as long as it lasts.
+        let period =
+            period(deploy, step).filter(|period| deploy.watch.is_none_or(|watch| watch < *period))?;
+        Some(Trial { step, is_canary: false, since, until: Some(since.after(period)) })
+    };
     deploy.steps.values().filter_map(trial).collect()
 }
 

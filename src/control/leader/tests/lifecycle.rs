@@ -198,6 +198,16 @@ fn crash_rolls_an_update_back_only_within_the_monitored_time() {
 }
 
 #[test]
+fn monitored_time_outlasts_a_shorter_watch() {
+    let (mut world, id) = updated(&["worker"], Some(30));
+    Arc::make_mut(world.cluster.deploys.get_mut(&id).unwrap()).watch = Some(Duration::from_secs(3));
+    world.pass(Duration::from_secs(20));
+    while world.decide() {}
+    report(&mut world, "worker", Phase::Waiting);
+    assert_eq!(world.state(id, "worker"), StepState::RollingBack);
+}
+
+#[test]
 fn replica_that_crashes_while_its_database_starts_is_monitored_after_its_restart() {
     let (mut world, id) = updated(&["worker", "db"], None);
     report(&mut world, "db", Phase::Running);
