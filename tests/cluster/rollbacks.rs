@@ -152,3 +152,17 @@ service "web" {
         );
     });
 }
+
+#[test]
+fn rollback_names_a_domain_that_it_drops() {
+    run_test(async || {
+        let node = only_node().await;
+        let root = Client::on_node(&node);
+        root.write("compose.yaml", "services: {web: {image: registry.test/web:v1, expose: [80]}}");
+        for line in ["deploy", "deploy --domain notes.localhost"] {
+            root.expect(line, Exit::Ok).await;
+        }
+        let output = root.expect("rollback", Exit::Ok).await;
+        assert!(output.contains("notes.localhost won't be served"), "{output}");
+    });
+}

@@ -8,6 +8,7 @@ use mill_api::deploys::{Deploy, RollbackRequest};
 use mill_api::plan::{Warning, WarningCode};
 use mill_api::{ApiError, Code};
 use mill_fsm::{Cluster, DeployKind, DeployRecord, Outcome, Project, Rejected};
+use mill_model::compose::Domain;
 use mill_model::{DeployId, ProjectName, ProjectSpec, WorkloadName};
 
 use super::apply::{self, DeployIntent, about_services};
@@ -58,6 +59,7 @@ pub(super) async fn begin(
         warnings.extend(rotated_secrets::keep_users(project, &mut target));
     }
     warnings.extend(rotated_secrets::warnings(project, &target));
+    warnings.extend(dropped_domains(&cluster, project, &target));
     grants::apply(&cluster, &caller.grant, &mut target, cluster.is_preview(&name))?;
     cluster.choices(&name).close_ports(&mut target);
 
@@ -78,6 +80,24 @@ pub(super) async fn begin(
     let mut deploy = apply::begin(&server, caller, wanted).await?;
     warnings.append(&mut deploy.warnings);
     Ok(Deploy { warnings, ..deploy })
+}
+
+/// Warns of each host of `--domain` that the earlier deploy didn't have. No file shows that the rollback removes it.
+fn dropped_domains(cluster: &Cluster, project: &Project, target: &ProjectSpec) -> Vec<Warning> {
+    let serves = |spec: &ProjectSpec, host: &str| {
+        spec.services.iter().flat_map(|service| &service.routes).any(|route| route.host == host)
+    };
+    let present = project.spec();
+    let domains = cluster.origins.get(&project.name).into_iter().flat_map(|origin| &origin.domains);
+    let dropped = domains.filter(|domain| serves(&present, &domain.host) && !serves(target, &domain.host));
+    let warning = |domain: &Domain| {
+        Warning::new(
+            WarningCode::Other,
+            format!("{} won't be served, because that deploy didn't have the domain", domain.host),
+            "to keep it, run `mill up` with the earlier files",
+        )
+    };
+    dropped.map(warning).collect()
 }
 
 /// Returns the project's present config with the earlier version of some services.
