@@ -1,6 +1,7 @@
 //! Reads and writes the files of a repository, wherever it is, and repeats requests after temporary errors.
 
 mod directory;
+mod reconnect;
 mod s3;
 pub(crate) mod sftp;
 
@@ -52,7 +53,10 @@ pub(crate) fn connect(access: &StoreAccess, timings: &Timings) -> io::Result<Box
     Ok(match access.location.parse().map_err(io::Error::other)? {
         Location::Directory(path) => Box::new(directory::Directory(path)),
         Location::Sftp { destination, port, path } => {
-            Box::new(sftp::Sftp::over(sftp::ssh(&destination, port, timings), path, timings)?)
+            let timings = timings.clone();
+            let connect =
+                move || sftp::Sftp::over(sftp::ssh(&destination, port, &timings), path.clone(), &timings);
+            Box::new(reconnect::ReconnectingSftp::new(Box::new(connect))?)
         }
         Location::S3 { endpoint, bucket, prefix } => {
             let login =

@@ -3,6 +3,7 @@
 use std::io::{self, SeekFrom};
 use std::ops::Range;
 use std::process::Stdio;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -13,6 +14,8 @@ use russh_sftp::protocol::{FileAttributes, OpenFlags, StatusCode};
 use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _, AsyncWriteExt as _};
 use tokio::process::{Child, Command};
 use tokio::runtime::Runtime;
+use tokio::sync::Mutex;
+use tokio::time::timeout;
 
 use super::{DIRECTORIES, Files, unless_gone};
 
@@ -25,7 +28,7 @@ const LISTINGS: usize = 32;
 pub(crate) struct Sftp {
     session: SftpSession,
     root: String,
-    _server: Child,
+    server: Mutex<Child>,
     runtime: Runtime,
 }
 
@@ -68,7 +71,15 @@ impl Sftp {
             let said = String::from_utf8_lossy(&said).split_whitespace().collect::<Vec<_>>().join(" ");
             Err(io::Error::other(format!("root's ssh doesn't reach the store: {said}")))
         })?;
-        Ok(Self { session, root, _server: server, runtime })
+        Ok(Self { session, root, server: Mutex::new(server), runtime })
+    }
+
+    /// Returns true if ssh has exited, or does so within this time.
+    pub(super) fn ends_within(&self, time: Duration) -> bool {
+        self.runtime.block_on(async {
+            let mut server = self.server.lock().await;
+            timeout(time, server.wait()).await.is_ok()
+        })
     }
 
     fn path(&self, path: &str) -> String {
