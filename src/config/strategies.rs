@@ -42,9 +42,9 @@ fn part() -> impl Strategy<Value = Part> {
         Just(ServiceField::Port),
         name().prop_map(|port| ServiceField::NamedPort(PortName::new(port).unwrap())),
     ];
-    // Only other projects': whether the own one has the service is the rules' affair.
+    // The prefix is longer than any `name()`, so this is never the spec's own project, which would have to have the service.
     let service = (name(), name(), field).prop_map(|(project, name, field)| ServiceRef {
-        project: Some(ProjectName::new(format!("x-{project}")).unwrap()),
+        project: Some(ProjectName::new(format!("other-than-{project}")).unwrap()),
         name: WorkloadName::new(name).unwrap(),
         field,
     });
