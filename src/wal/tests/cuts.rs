@@ -124,3 +124,31 @@ fn after_a_cut_the_log_goes_on_and_is_sound_again() {
         assert_eq!((Truth::of(&again), again.cut), (truth, None));
     }
 }
+
+#[test]
+fn torn_tail_is_reported_with_its_place_and_erased() {
+    let mut history = run(LARGE, &eventful());
+    let (mut files, _) = history.pop().unwrap();
+    let file = files.last_segment();
+    let end_of = |files: &Files| files.0[&file].iter().rposition(|&b| b != 0).unwrap() as u64 + 1;
+    let intact = end_of(&history.last().unwrap().0);
+    files.apply(&Op::Truncate { file, length: intact + 100 });
+    let length = end_of(&files) - intact;
+
+    let mut log = files.must_open();
+    assert_eq!(log.cut, Some(crate::TornTail { file, offset: intact, length }));
+    perform(&mut log.writer, &mut files);
+    assert_eq!(end_of(&files), intact);
+}
+
+/// After a failed sync, Linux still serves the data from its cache, but never writes it again.
+#[test]
+fn last_batch_is_written_again_after_a_restart() {
+    let history = run(LARGE, &eventful());
+    let [.., (on_disk, _), (in_cache, truth)] = history.as_slice() else {
+        panic!("the history is too short")
+    };
+    let mut on_disk = on_disk.clone();
+    perform(&mut in_cache.must_open().writer, &mut on_disk);
+    assert_eq!(Truth::of(&on_disk.must_open()), *truth);
+}

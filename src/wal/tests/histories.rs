@@ -15,6 +15,16 @@ fn after_each_batch_the_log_reads_back_as_written() {
     }
 }
 
+/// If this fails, the logs of released versions may have become unreadable. Another format needs another version number.
+#[test]
+fn bytes_on_disk_are_those_of_format_1() {
+    let mut checksum = crc32fast::Hasher::new();
+    for (files, _) in run(SMALL, &eventful()) {
+        files.0.values().for_each(|bytes| checksum.update(bytes));
+    }
+    assert_eq!(checksum.finalize(), 1_286_747_564);
+}
+
 #[test]
 fn a_commit_index_alone_waits_for_something_to_write() {
     let (mut writer, _) = fresh(LARGE);

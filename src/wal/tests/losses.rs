@@ -23,6 +23,21 @@ fn a_missing_segment_is_noticed_unless_a_snapshot_replaces_it() {
 }
 
 #[test]
+fn empty_segment_without_its_predecessors_is_not_a_new_log() {
+    let only = Files(BTreeMap::from([(FileName::Segment(5), vec![])]));
+    assert!(matches!(only.open(), Err(WalError::Missing { file: FileName::Segment(4) })));
+}
+
+#[test]
+fn snapshot_of_another_log_is_refused() {
+    let (mut files, truth) = run(SMALL, &eventful()).pop().unwrap();
+    let file = FileName::Snapshot(truth.mark());
+    let (foreign, _) = crate::snapshot::write(LOG + 1, &truth.snapshot.unwrap());
+    files.0.insert(file, foreign);
+    assert!(matches!(files.open(), Err(WalError::Foreign { file: named, .. }) if named == file));
+}
+
+#[test]
 fn a_segment_cut_before_its_successor_is_noticed_with_its_place() {
     let (files, _) = run(SMALL, &eventful()).pop().unwrap();
     let segments: Vec<FileName> =
