@@ -2,6 +2,7 @@
 
 use mill_fsm::DataCommand;
 use mill_fsm::backup::{SavedBackup, StoreSchedule};
+use mill_model::Pin;
 use mill_model::backup::{SavedVolume, Snapshot};
 use mill_model::retention::{DAY, Tiers};
 use mill_model::spec::BackupPolicy;
@@ -88,6 +89,59 @@ fn lower_keep_and_a_faster_schedule_apply_only_to_later_backups() {
     assert_eq!((store.nights(), store.all.len()), (vec![1, 2, 3, 4], 5));
     (120..200).for_each(|at| store.back_up(at));
     assert_eq!(store.all.len(), 1, "each has expired at its own time");
+}
+
+#[test]
+fn requested_backups_stay_by_their_own_keep_after_it_was_lowered() {
+    let mut store = Store::new(nightly("x", 3));
+    store.pass_nights(0..1);
+    (4..7).for_each(|at| store.back_up(at));
+    store.configure(nightly("x", 1));
+    store.back_up(7);
+    assert_eq!(Vec::from_iter(store.all.iter().map(|it| it.id.as_str())), ["x3", "x5", "x6", "x7"]);
+}
+
+#[test]
+fn record_tells_the_volumes_in_use_from_those_that_the_config_has_dropped() {
+    let mut store = Store::new(nightly("x", 1));
+    deploy(&mut store.world, vec![mounting("a", &["x"], false)]);
+    let record = History::new(&store.world.cluster, &[]).record(&id("x"), hour(1));
+    assert_eq!((record.used_volumes, record.unused_volumes), ([id("x").name].into(), [id("y").name].into()));
+}
+
+#[test]
+fn backup_without_a_record_stays_for_two_weeks() {
+    let world = with_policies(vec![nightly("x", 1)]);
+    let all = [1, 2].map(|at| of_volume("own", at, saved(&world, "x")));
+    let expired = |at| History::new(&world.cluster, &all).expired_volumes(&id("x").project, hour(at));
+    assert!(expired(14 * 24).is_empty());
+    assert_eq!(expired(14 * 24 + 1), ["x1"]);
+}
+
+#[test]
+fn set_stays_while_it_has_the_last_backup_of_a_companion() {
+    let world = with_policies(vec![nightly("x", 1)]);
+    let mut all = vec![];
+    for at in [1, 2] {
+        let x = SavedVolume { with: [id("y").name].into(), ..saved(&world, "x") };
+        let y = SavedVolume { with: [id("x").name].into(), is_companion: true, ..saved(&world, "y") };
+        all.extend([x, y].map(|volume| of_volume("own", at, volume)));
+    }
+    all.push(of_volume("own", 3, saved(&world, "x")));
+    let of_a_later_volume = SavedVolume { created_at: Some(hour(4)), ..saved(&world, "y") };
+    all.push(of_volume("own", 5, of_a_later_volume));
+    assert_eq!(History::new(&world.cluster, &all).expired_volumes(&id("x").project, hour(999)), ["x1", "y1"]);
+}
+
+#[test]
+fn backup_that_a_deploy_names_does_not_expire() {
+    let mut store = Store::new(nightly("x", 1));
+    store.pass_nights(0..1);
+    let deploys = &mut store.world.cluster.deploys;
+    let last = *deploys.keys().next_back().unwrap();
+    Arc::make_mut(deploys.get_mut(&last).unwrap()).backups.insert(id("x").name, "x3".to_owned());
+    store.pass_nights(1..5);
+    assert_eq!(store.nights(), [0, 4]);
 }
 
 #[test]
@@ -218,6 +272,28 @@ fn version_of_a_secret_stays_as_long_as_a_backup_from_its_time() {
     let in_new_store =
         History::new(&store.world.cluster, &[]).unneeded_secrets(hour(52), DAY, Some(hour(51)));
     assert_eq!(in_new_store, []);
+}
+
+#[test]
+fn backup_without_a_record_has_the_secrets_of_its_project_and_time() {
+    let mut store = Store::new(nightly("x", 2));
+    for (at, name) in [(1, "shop/key"), (1, "shop/gone"), (1, "blog/key"), (3, "shop/key"), (7, "shop/key")] {
+        store.world.now = hour(at);
+        store.apply(Command::SetSecret { secret: name.parse().unwrap(), sealed: vec![1], by: String::new() });
+    }
+    for (at, name) in [(8, "shop/gone"), (10, "shop/key"), (10, "blog/key")] {
+        store.world.now = hour(at);
+        store.apply(Command::DeleteSecret { secret: name.parse().unwrap(), by: String::new() });
+    }
+    let cluster = &store.world.cluster;
+    let backup = |at| of_volume("own", at, saved(&store.world, "x"));
+    let names =
+        |pins: Vec<Pin>| pins.iter().map(|pin| format!("{}@{}", pin.secret, pin.version)).collect::<Vec<_>>();
+
+    assert_eq!(names(secrets_of(cluster, &backup(5))), ["shop/gone@1", "shop/key@2"]);
+    assert_eq!(names(secrets_of(cluster, &backup(9))), ["shop/key@3"]);
+    let unneeded = History::new(cluster, &[backup(5)]).unneeded_secrets(hour(999), DAY, None);
+    assert_eq!(names(unneeded), ["blog/key@1", "shop/key@3"]);
 }
 
 #[test]
