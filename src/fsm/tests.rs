@@ -16,6 +16,7 @@ use crate::command::NewAlloc;
 use crate::*;
 
 mod bounds;
+mod deletions;
 mod full_project;
 mod golden;
 

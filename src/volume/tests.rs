@@ -45,6 +45,19 @@ fn volume(created_at: u64) -> Volume {
     }
 }
 
+fn disk(phase: DiskPhase) -> CloudDisk {
+    CloudDisk {
+        phase,
+        since: Timestamp(10),
+        server: Server { id: 1, region: "fra1".to_owned() },
+        former: None,
+        earlier: vec![],
+        block: None,
+        usable: None,
+        trouble: None,
+    }
+}
+
 fn transfer(kind: TransferKind) -> Transfer {
     new_transfer(TRANSFER, (id().project, [(id().name, Some(Bytes(1 << 30)))].into()), HERE, kind)
 }
@@ -138,6 +151,47 @@ fn copy_of_a_failed_transfer_is_removed_only_if_it_never_was_the_volume() {
 }
 
 #[test]
+fn old_copy_is_kept_for_a_day_only_on_the_node_whose_data_was_replaced() {
+    let stamp = Some(Timestamp(10));
+    let leftover = Leftover { volume: id(), node: HERE, stamp, kind: LeftoverKind::Copy };
+    for (node, expected) in [
+        (HERE, StorageOperation::KeepReplaced { stamp, at: Timestamp(50) }),
+        (NodeId(2), StorageOperation::Discard(stamp)),
+    ] {
+        let mut test = TestVolume::new(|cluster| {
+            cluster.level = mill_fsm::level::LEVEL;
+            cluster.volumes.insert(id(), Volume { node, copied_at: Some(TRANSFER.stamp()), ..volume(10) });
+            let state = TransferState::Done { paused_at: None, at: Timestamp(50) };
+            cluster.transfers.insert(TRANSFER, Transfer { state, ..transfer(TransferKind::Import) });
+            cluster.leftovers.insert(leftover.clone());
+        });
+        let next = test.finish(&Activity::CleanUp(leftover.clone()), Ok(Reply::Done));
+        assert_eq!(next, Some(Operation::Storage(id(), expected)));
+    }
+}
+
+#[test]
+fn copy_on_a_cloud_volume_is_forgotten_without_its_disk_only_if_that_disk_is_gone() {
+    for (node, stamp, kind, is_forgotten) in [
+        (NodeId(2), 5, LeftoverKind::Copy, true),
+        (NodeId(2), 10, LeftoverKind::Copy, false),
+        (NodeId(2), 15, LeftoverKind::Copy, false),
+        (NodeId(2), 5, LeftoverKind::Diverged, false),
+        (HERE, 5, LeftoverKind::Copy, false),
+    ] {
+        let leftover = Leftover { volume: id(), node: HERE, stamp: Some(Timestamp(stamp)), kind };
+        let mut test = TestVolume::new(|cluster| {
+            cluster.volumes.insert(id(), Volume { node, disk: Some(disk(DiskPhase::Mounted)), ..volume(10) });
+            cluster.leftovers.insert(leftover.clone());
+        });
+        let activity = Activity::CleanUp(leftover.clone());
+        let next = test.running.contains_key(&activity).then(|| test.finish(&activity, Ok(Reply::Done)));
+        let forget = Operation::write(DataCommand::ForgetLeftover(leftover.clone()));
+        assert_eq!(next.flatten(), is_forgotten.then_some(forget), "{leftover:?} of {node:?}");
+    }
+}
+
+#[test]
 fn restore_that_fills_its_copy_is_repeated_once_with_a_dense_file_system() {
     let kind = TransferKind::Restore { backup: "f688".to_owned() };
     let mut test = TestVolume::new(|cluster| _ = cluster.transfers.insert(TRANSFER, transfer(kind)));
@@ -204,16 +258,6 @@ fn failing_move_backs_off_warns_once_and_recovers_during_a_long_pass() {
 
 #[test]
 fn cloud_volume_is_not_unmounted_on_old_state_nor_restored_without_its_mount() {
-    let disk = |phase| CloudDisk {
-        phase,
-        since: Timestamp(10),
-        server: Server { id: 1, region: "fra1".to_owned() },
-        former: None,
-        earlier: vec![],
-        block: None,
-        usable: None,
-        trouble: None,
-    };
     let mut test =
         TestVolume::new(|cluster| cluster.volumes[&id()].disk = Some(disk(DiskPhase::Leaving(NodeId(2)))));
     assert_eq!(test.running[&Activity::Mount], Operation::CatchUp);

@@ -68,6 +68,7 @@ fn counts(world: &World, project: &str) -> [usize; 4] {
 fn assert_only_production_is_left(world: &World) {
     assert_eq!((counts(world, "shop-pr-1"), counts(world, "shop")), ([0; 4], [1; 4]));
     assert_eq!(Vec::from_iter(world.cluster.certificates.hosts.keys()), ["shop.test"]);
+    assert!(world.cluster.images.keys().map(|id| id.repository.project.as_str()).eq(["shop"]));
     assert!(!world.cluster.projects.contains_key(&preview()) && world.cluster.origins.is_empty());
     assert_eq!(world.healthy("shop/web").len(), 1);
 }
@@ -77,12 +78,28 @@ fn expired_preview_is_stopped_and_purged_with_its_waiting_task() {
     let mut world = with_preview();
     let mut too_large = task("job", "job");
     too_large.container.resources.cpu = mill_model::Millicores(900_000);
-    let (id, spec) = ("job-aaaa".parse().unwrap(), Arc::new(too_large));
-    world.apply(Command::SpawnTask { id, project: preview(), spec, by: String::new() }).unwrap();
+    for (id, project) in [("job-aaaa", preview()), ("job-bbbb", "shop".parse().unwrap())] {
+        let (id, spec) = (id.parse().unwrap(), Arc::new(too_large.clone()));
+        world.apply(Command::SpawnTask { id, project, spec, by: String::new() }).unwrap();
+    }
     assert_eq!((counts(&world, "shop-pr-1"), world.decided().wake), ([1; 4], Some(world.now.after(WEEK))));
     world.pass(WEEK);
     world.settle("shop/web");
     assert_only_production_is_left(&world);
+    assert!(world.cluster.waiting_spawns().map(|spawn| spawn.id.to_string()).eq(["job-bbbb"]));
+}
+
+#[test]
+fn expiry_keeps_an_image_that_another_project_runs() {
+    let mut world = with_preview();
+    let mut web = service("web", "web", 1, &[]);
+    web.container.image = format!("mill.local/shop-pr-1/web@sha256:{:064}", 1).parse().unwrap();
+    world.begin(&project("blog", vec![web], vec![]), DeployKind::Deploy);
+    world.settle("blog/web");
+    world.pass(WEEK);
+    world.settle("shop/web");
+    assert!(!world.cluster.projects.contains_key(&preview()));
+    assert_eq!(world.cluster.images.len(), 2);
 }
 
 #[test]
