@@ -1,5 +1,6 @@
 //! Tests the plans for mirrors, and the transfers and failovers that use them.
 
+mod changes;
 mod disk_space;
 mod jobs;
 mod lost_copies;

@@ -10,8 +10,11 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{Hash as _, Hasher};
 
-use mill_fsm::mirror::MirrorPhase;
+use mill_fsm::mirror::{MirrorPhase, Pair};
+use mill_model::mirror::{CopyFiles, CopyState, MirrorEpoch};
+use mill_model::{Bytes, NodeId};
 
+use super::decision::{Action, Facts, Memory, Obstacle, decide};
 use event::{Event, Fault, Omission};
 use world::World;
 
@@ -61,6 +64,32 @@ fn node_that_has_shut_down_in_sync_keeps_its_metadata() {
             assert_eq!(alone.resumes(node), resumes, "{fault:?}");
         }
     }
+}
+
+#[test]
+fn primary_without_its_image_does_not_continue_alone() {
+    let epoch = MirrorEpoch::default();
+    let files =
+        CopyFiles { size: None, epoch, is_ahead: false, is_clean: false, has_too_small_blocks: false };
+    let copy = CopyState {
+        files: Some(files),
+        device: None,
+        remaining: Bytes(0),
+        waiting_io: None,
+        received: Bytes(0),
+    };
+    let (primary, secondary) = (NodeId(1), Some(NodeId(2)));
+    let facts = Facts {
+        pair: Pair { epoch, primary, secondary, phase: MirrorPhase::Left, primary_epoch: epoch },
+        node: primary,
+        copies: &[copy],
+        memory: Memory::Closed(epoch),
+        needs_change: false,
+        is_handing_over: false,
+        may_take_over: true,
+        is_overdue: false,
+    };
+    assert_eq!(decide(&facts), Action::Blocked(Obstacle::Missing));
 }
 
 #[test]
