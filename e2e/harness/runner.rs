@@ -178,7 +178,11 @@ pub fn run(
         Ok(passed)
     };
     let parallel = if parallelism == Parallelism::Alone { 1 } else { cores() + 1 };
-    each(scenarios, parallel, |_, scenario| play(scenario, &run.join(scenario.name)).map(drop))?;
+    let (exclusive, others): (Vec<&Scenario>, Vec<&Scenario>) =
+        scenarios.iter().partition(|scenario| scenario.setup.needs_all_cores());
+    for (group, parallel) in [(others, parallel), (exclusive, 1)] {
+        each(&group, parallel, |_, scenario| play(scenario, &run.join(scenario.name)).map(drop))?;
+    }
     let failed = shared.lock().unwrap_or_else(PoisonError::into_inner).0.failed.clone();
     if parallelism == Parallelism::Shared && failed.len() <= REPEATED_MAX {
         let again = scenarios.iter().filter(|scenario| failed.contains(&scenario.name));

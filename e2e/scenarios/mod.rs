@@ -138,6 +138,11 @@ impl ScenarioSetup {
     pub const fn has_guests(&self) -> bool {
         matches!(self, Self::Guest(_) | Self::Guests(_) | Self::OlderGuests(..))
     }
+
+    /// Returns true for a cluster of emulated machines. Beside other scenarios, its nodes miss their time limits.
+    pub const fn needs_all_cores(&self) -> bool {
+        matches!(self, Self::Guests(_) | Self::OlderGuests(..))
+    }
 }
 
 /// The scenarios of `cargo prove`. They use only the images of `e2e/apps` and the packages of the unit tests.
