@@ -21,6 +21,11 @@ pub(super) fn run(machine: &Machine, guests: Vec<Guest>) -> Result<(), Failed> {
     shop.deploy("high", r#"size="64M""#)?;
     let roles = shop.recover()?;
     restores_a_backup(&mut shop, roles)?;
+    // The restored volume may have its mirror on the third node. The next steps need the node that has kept the old copy.
+    for node in [roles.secondary, roles.primary] {
+        shop.recover()?;
+        shop.mill()?.ok(&["volume", "move", VOLUME, &shop.guests[node].name()])?;
+    }
     let roles = shop.recover()?;
     switches_and_leaves_a_drained_node(&mut shop, roles)?;
 
