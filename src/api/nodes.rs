@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::access::Access;
 use crate::client::{Api, ClientError};
 use crate::endpoint::{Endpoint, Route};
+use crate::error::Code;
 
 pub const LIST: Endpoint<(), (), Vec<Node>> = Endpoint::get("/v1/nodes", "List the nodes");
 pub const LABEL: Endpoint<NodeName, LabelRequest, Node> =
@@ -22,6 +23,7 @@ pub const DRAIN: Endpoint<NodeName, (), Node> =
     Endpoint::post("/v1/nodes/{node}/drain", "Drain a node").access(Access::Admin);
 pub const DRAIN_SEVERAL: Endpoint<(), DrainRequest, Vec<Node>> =
     Endpoint::post("/v1/drains", "Drain several nodes at once, so that nothing moves between them")
+        .refusals(&[Code::NotFound])
         .access(Access::Admin);
 pub const DRAIN_STATELESS: Endpoint<NodeName, (), Node> =
     Endpoint::post("/v1/nodes/{node}/drain-stateless", "Drain a node, but leave its volumes and their users")
