@@ -197,7 +197,8 @@ impl<'a> RolloutInput<'a> {
         } else {
             Some(1)
         };
-        let needed = container.reservation();
+        // While all nodes are up, room that a task has just taken would make an update stop a second replica.
+        let needed = if down.is_empty() { Resources::default() } else { container.reservation() };
 
         let mut total: u64 = 0;
         for node in self.cluster.nodes.values().filter(|node| !down.contains(&node.facts.id)) {
