@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use mill_alloc::Assignment;
 use mill_control::node::storage::are_created;
 use mill_fsm::Cluster;
-use mill_fsm::transfer::TransferKind;
+use mill_fsm::transfer::{TransferKind, TransferState};
 use mill_fsm::volume::Volume;
 use mill_model::spec::VolumeMount;
 use mill_model::{NodeId, Timestamp, VolumeId};
@@ -317,8 +317,9 @@ impl World {
         let VolumeWorld { expected, backups, replaced, diverged, standby_contents, uploads, .. } =
             &mut self.volumes;
         let id = former.0.clone();
-        let transfer =
-            cluster.transfers.values().rev().find(|it| it.has(&id) && Some(it.stamp()) == volume.copied_at);
+        // All transfers that use one standby copy have its stamp, and a request that was delayed has an earlier id.
+        let mut done = cluster.transfers.values().filter(|it| matches!(it.state, TransferState::Done { .. }));
+        let transfer = done.rfind(|it| it.has(&id) && Some(it.stamp()) == volume.copied_at);
         let content = match transfer.map(|transfer| &transfer.kind) {
             Some(TransferKind::Move { .. }) => {
                 if transfer.is_some_and(|it| !it.changes_node()) {
