@@ -5,7 +5,7 @@ use std::fmt;
 use std::path::Path;
 
 use mill_api::plan::{Warning, WarningCode};
-use mill_fsm::Cluster;
+use mill_fsm::{Cluster, Deploy, StepState};
 use mill_model::limits::HISTORY_KEPT;
 use mill_model::names::VolumeName;
 use mill_model::spec::{NodeMount, pinned_node};
@@ -20,20 +20,35 @@ use crate::plan::Notes;
 /// Warns of each service that a rollback returns to another image, on data that its present one has written.
 pub fn downgrades(cluster: &Cluster, target: &ProjectSpec) -> Vec<Warning> {
     let Some(project) = cluster.projects.get(&target.name) else { return vec![] };
-    let mut warnings = vec![];
-    for ServiceSpec { name, container, .. } in &target.services {
-        let Some(present) = project.services.get(name).map(|service| &service.spec.container) else {
-            continue;
-        };
-        if container.is_stateful() && present.is_stateful() && container.image != present.image {
-            warnings.push(Warning::new(
-                WarningCode::Other,
-                format!("{name} returns to an earlier image, but its data isn't rolled back"),
-                "if the later version has converted the data, deploy that version again or restore a backup",
-            ));
-        }
-    }
-    warnings
+    target
+        .services
+        .iter()
+        .filter_map(|earlier| downgrade(&project.services.get(&earlier.name)?.spec, earlier))
+        .collect()
+}
+
+/// The same for the cancellation of a deploy, which returns the services that it has begun to replace.
+pub fn downgrades_by_cancellation(deploy: &Deploy) -> Vec<Warning> {
+    let begun =
+        deploy.steps.values().filter(|step| matches!(step.state, StepState::Rolling | StepState::Done));
+    begun
+        .filter_map(|step| {
+            downgrade(deploy.target.service(&step.name)?, &deploy.before.get(&step.name)?.spec)
+        })
+        .collect()
+}
+
+fn downgrade(present: &ServiceSpec, earlier: &ServiceSpec) -> Option<Warning> {
+    let is_downgrade = present.container.is_stateful()
+        && earlier.container.is_stateful()
+        && present.container.image != earlier.container.image;
+    is_downgrade.then(|| {
+        Warning::new(
+            WarningCode::Other,
+            format!("{} returns to an earlier image, but its data isn't rolled back", earlier.name),
+            "if the later version has converted the data, deploy that version again or restore a backup",
+        )
+    })
 }
 
 /// A path of a node that the project may write, and in whose place a target mounts another one.

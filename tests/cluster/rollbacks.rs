@@ -5,6 +5,7 @@ use mill_drivers_runtime::containers::Launch;
 
 use super::client::{Client, only_node, run_test};
 use super::machine::TestNode;
+use super::until;
 
 const COMPOSE: &str = "services:
   db: {image: 'registry.test/db:17', volumes: ['data:/data'], environment: {LOGIN: '${DB_PASSWORD}', MODE: '${MODE}'}}
@@ -164,5 +165,23 @@ fn rollback_names_a_domain_that_it_drops() {
         }
         let output = root.expect("rollback", Exit::Ok).await;
         assert!(output.contains("notes.localhost won't be served"), "{output}");
+    });
+}
+
+#[test]
+fn cancellation_names_a_database_that_returns_to_its_earlier_image() {
+    run_test(async || {
+        let Project { node, root } = Project::new().await;
+        root.write("compose.yaml", &COMPOSE.replace("db:17", "db:18"));
+        root.expect("deploy --detach --watch 1h --yes", Exit::Ok).await;
+        until("the new database runs", async || {
+            let started = node.fakes.containers.started().into_iter();
+            let count = started.filter(|launch| launch.image.repository == "db").count();
+            (count == 2).then_some(()).ok_or_else(|| count.to_string())
+        })
+        .await;
+
+        let output = root.expect("deploy --cancel", Exit::Ok).await;
+        assert!(output.contains("db returns to an earlier image"), "{output}");
     });
 }

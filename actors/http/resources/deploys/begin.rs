@@ -227,13 +227,14 @@ async fn remove_project(
 async fn cancel(Call { server, caller, cluster, .. }: Call, id: DeployId) -> Answer<Deploy> {
     let deploy = lookup::deploy(&cluster, id)?;
     caller.may_deploy(&deploy.project)?;
+    let warnings = mill_views::data_risks::downgrades_by_cancellation(deploy);
     server.propose(&caller, Command::CancelDeploy { deploy: id, outcome: Outcome::Cancelled }).await?;
     let cancelled = |cluster: &Arc<Cluster>| {
         cluster.deploys.get(&id).is_none_or(|deploy| deploy.cancelled.is_some() || deploy.outcome.is_some())
     };
     let cluster = server.reaches(cancelled).await;
     let deploy = lookup::deploy(&cluster, id)?;
-    Ok(mill_views::deploys::deploy(&cluster, deploy))
+    Ok(Deploy { warnings, ..mill_views::deploys::deploy(&cluster, deploy) })
 }
 
 async fn promote(
