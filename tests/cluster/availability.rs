@@ -384,3 +384,22 @@ volumes: {{data: {{x-mill: {{size: 1G}}}}}}"
         assert_eq!(nodes[0].cluster().active_deploys().len(), 1);
     });
 }
+
+#[test]
+fn second_replica_ends_the_mirror_of_an_anonymous_volume_with_a_warning() {
+    run_test(async || {
+        let nodes = nodes_with_drbd().await;
+        let root = Client::on_node(&nodes[0]);
+        let service = "services: {db: {image: registry.test/db:v1, volumes: [/data]}}";
+        root.write("compose.yaml", &format!("{HIGH}{service}"));
+        root.expect("deploy --yes --detach", Exit::Ok).await;
+        until("the deploy has ended", async || {
+            let cluster = nodes[0].cluster();
+            cluster.deploys.values().all(|it| it.outcome.is_some()).then_some(()).ok_or_else(String::new)
+        })
+        .await;
+
+        let output = root.expect("scale db=2 --detach", Exit::Ok).await;
+        assert!(output.contains("lose their mirror"), "{output}");
+    });
+}

@@ -59,8 +59,8 @@ pub(super) fn warnings(
     change: &ProjectChange,
 ) -> Vec<Warning> {
     let NewDeploy { target, kind, .. } = &change.deploy;
+    let mut warnings = super::mirrors::ended_by_scaling(cluster, target);
     // The plan of a new config has this warning already.
-    let mut warnings = vec![];
     if matches!(kind, DeployKind::Rollback { .. } | DeployKind::Scale { .. })
         && let Some((user, warning)) = super::mirrors::displaced_mirror(cluster, &server.down(), target)
     {

@@ -197,14 +197,16 @@ async fn remove(
     } else {
         DeployKind::Deploy
     };
-    let warnings = mill_views::exposure::removed_protections(&cluster, &spec);
+    let opened = mill_views::exposure::removed_protections(&cluster, &spec);
     let wanted = DeployIntent {
         grace,
         kept: spec.workloads().map(|(name, ..)| name.clone()).collect(),
         preconditions: Preconditions { revision: Some(cluster.revision(&name)), keeps_data: false },
         ..DeployIntent::new(kind, Arc::new(spec))
     };
-    Ok(Deploy { warnings, ..begin(&server, caller, wanted).await? })
+    let mut deploy = begin(&server, caller, wanted).await?;
+    deploy.warnings.extend(opened);
+    Ok(deploy)
 }
 
 async fn remove_project(

@@ -14,7 +14,7 @@ use mill_fsm::{Cluster, DeployKind};
 use mill_model::limits::{MIRROR_PORTS, MIRROR_SIZE_MIN};
 use mill_model::mirror::automatic_size;
 use mill_model::names::VolumeName;
-use mill_model::{Bytes, ProjectSpec, VolumeId, Workload, WorkloadName};
+use mill_model::{Bytes, ProjectSpec, ServiceSpec, VolumeId, Workload, WorkloadName};
 use mill_views::plan::Notes;
 
 use super::volume_sizes::{Rooms, rooms};
@@ -166,6 +166,26 @@ pub(super) fn displaced_mirror(
         "`mill volume list` says `in sync` when it can",
     );
     Some((user.clone(), warning))
+}
+
+/// Warns of each anonymous volume that loses its mirror, because its service gets more than one replica.
+pub(super) fn ended_by_scaling(cluster: &Cluster, target: &ProjectSpec) -> Vec<Warning> {
+    let Some(project) = cluster.projects.get(&target.name) else { return vec![] };
+    let loses_mirror = |next: &&ServiceSpec| {
+        let is_mirrored =
+            |spec: &ServiceSpec| spec.requires_high_availability() && keeps_anonymous_volume(spec);
+        next.replicas > 1
+            && project.services.get(&next.name).is_some_and(|present| is_mirrored(&present.spec))
+    };
+    let warning = |service: &ServiceSpec| {
+        let warning = Warning::new(
+            WarningCode::Other,
+            "its anonymous volumes lose their mirror, because one of several replicas may start empty",
+            "to keep the data through a failure, run one replica",
+        );
+        warning.about(&service.name)
+    };
+    target.services.iter().filter(loses_mirror).map(warning).collect()
 }
 
 fn reservation(total: Bytes) -> Warning {
