@@ -5,7 +5,7 @@ mod plan;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use mill_fsm::mirror::Mirror;
+use mill_fsm::mirror::{Mirror, MirrorPhase};
 use mill_fsm::{Cluster, Project};
 use mill_model::text::space;
 use mill_model::{NodeId, ProjectName, ServiceSpec, Timestamp, VolumeId};
@@ -28,7 +28,9 @@ pub(super) const REPLACE_AFTER: Duration = Duration::from_secs(3 * 60);
 
 /// Returns the time from which a mirror's secondary is replaced. `None` if it works, or isn't the secondary.
 pub(super) fn replacement_time(mirror: &Mirror, node: NodeId, idle: &DownNodes) -> Option<Timestamp> {
-    let is_troubled = idle.contains(&node) || mirror.secondary_report.trouble.is_some();
+    // A secondary whose disk hangs reports nothing, and never gets ready for the connection.
+    let is_awaited = mirror.pair.phase == MirrorPhase::Alone;
+    let is_troubled = is_awaited || idle.contains(&node) || mirror.secondary_report.trouble.is_some();
     let is_failing = is_troubled && !mirror.is_in_sync() && mirror.pair.secondary == Some(node);
     is_failing.then(|| mirror.unprotected_since.after(REPLACE_AFTER))
 }

@@ -35,3 +35,17 @@ fn deploy_that_excludes_the_secondary_is_forecast_to_move_the_mirror() {
         assert_eq!(layout.displaced_user().is_some(), is_displaced, "{node}");
     }
 }
+
+#[test]
+fn secondary_that_never_gets_ready_is_replaced() {
+    for (is_ready, expected) in [(false, 3), (true, 2)] {
+        let mut world = in_sync();
+        step(&mut world, 1, MirrorStep::ContinueAlone);
+        if is_ready {
+            step(&mut world, 2, MirrorStep::Ready);
+        }
+        world.pass(Duration::from_secs(200));
+        rest(&mut world);
+        assert_eq!(mirror(&world).plan.secondary, Some(NodeId(expected)));
+    }
+}
