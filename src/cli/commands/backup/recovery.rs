@@ -75,7 +75,7 @@ async fn warn_of_closed_ports(ui: &mut Ui<'_>, api: &Api) -> Result<(), CliError
     let mut projects = BTreeSet::new();
     projects.extend(api.services().await?.into_iter().map(|service| service.workload.project));
     for project in projects {
-        let all = api.project_ports(&project).await.unwrap_or_default();
+        let all = patiently(ui, async || api.project_ports(&project).await).await?;
         let is_nowhere = |port| all.iter().all(|it| it.port != port || it.state == PortState::Elsewhere);
         if let Some(closed) = all.iter().find(|status| is_nowhere(status.port)) {
             ui.say(&format!(

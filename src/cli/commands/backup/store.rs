@@ -233,8 +233,8 @@ pub(super) async fn read_state(
     // A first attempt with an old backup saves its state as the newest.
     if let Some(earlier) = states.iter().rfind(|it| named.is_none() && it.series != chosen.series) {
         ui.say(&format!(
-            "warning: this state is of a cluster that was itself restored. If that began with an old backup, use `--from {}`: \
-             the original's last state, from {}",
+            "warning: the store also has the states of an earlier cluster. If you have since restored an old backup, \
+             use `--from {}`: that cluster's last state, from {}",
             short_id(&earlier.id),
             earlier.at
         ))?;
