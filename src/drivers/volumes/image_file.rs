@@ -36,6 +36,15 @@ pub(super) fn has_too_small_blocks(path: &Path) -> bool {
         && file_system_size(path).is_ok_and(|(size, block)| size.0 > 0 && block < LARGE_BLOCK_BYTES)
 }
 
+/// Returns true if a file is shorter than its file system. Growth would pad it with zeros. An image that has none yet isn't short.
+pub(super) fn is_truncated(path: &Path) -> io::Result<bool> {
+    match file_system_size(path) {
+        Ok((size, _)) => Ok(path.metadata()?.len() < size.0),
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(true),
+        Err(error) => Err(error),
+    }
+}
+
 /// Returns the size of the ext4 in a file, and that of its blocks (`struct ext4_super_block` in fs/ext4/ext4.h).
 pub(super) fn file_system_size(path: &Path) -> io::Result<(Bytes, u64)> {
     const SUPERBLOCK_AT: u64 = 1024;
@@ -83,4 +92,24 @@ pub(super) fn reserve(path: &Path, size: Bytes) -> Result<(), VolumeError> {
 pub(super) fn sync_parent(path: &Path) -> Result<(), VolumeError> {
     let parent = path.parent().unwrap_or(path);
     files::sync(parent).map_err(system("write", parent))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn image_is_truncated_only_if_it_is_shorter_than_its_file_system() {
+        let image = tempfile::NamedTempFile::new().unwrap();
+        let is_truncated_at = |length: u64| {
+            image.as_file().set_len(length).unwrap();
+            is_truncated(image.path()).unwrap()
+        };
+        assert!(!is_truncated_at(4 << 20), "a new mirror has only zeros");
+
+        assert!(
+            std::process::Command::new("mkfs.ext4").arg("-q").arg(image.path()).status().unwrap().success()
+        );
+        assert_eq!([8 << 20, 4 << 20, 2 << 20, 0].map(is_truncated_at), [false, false, true, true]);
+    }
 }

@@ -59,6 +59,13 @@ impl MirrorDevice {
             && (resource.minor.is_some_and(|minor| self.has_other_image(minor).unwrap_or(false))
                 || self.is_truncated(resource.size))
         {
+            // The secondary takes over only if DRBD knows of the failure. Until then it would get what is derived from zeros.
+            if let Some(minor) = resource.minor
+                && resource.state.is_primary
+                && resource.state.disk != DiskState::Failed
+            {
+                Drbd::load()?.fail_disk(minor)?;
+            }
             resource.state.disk = DiskState::Failed;
         }
         let files = self.read_files(copy, resource.as_ref());
@@ -320,8 +327,10 @@ impl MirrorDevice {
 
     fn read_files(&self, copy: &MirrorCopy, resource: Option<&Resource>) -> io::Result<CopyFiles> {
         let mark = Mark::read_own(&self.point, copy)?;
-        let has_data =
-            stamp::matches(&self.point, copy.stamp).map_err(io::Error::other)? && self.image.try_exists()?;
+        // A read of the image would wait for a disk that hangs. That of a running device is checked by its length.
+        let has_data = stamp::matches(&self.point, copy.stamp).map_err(io::Error::other)?
+            && self.image.try_exists()?
+            && (resource.is_some() || !image_file::is_truncated(&self.image)?);
         Ok(CopyFiles {
             size: if has_data { Some(Bytes(self.image.metadata()?.len())) } else { None },
             epoch: mark.map_or_else(MirrorEpoch::default, |mark| mark.epoch),
