@@ -151,7 +151,13 @@ impl Syncer {
             Some(it) if cluster.awaits_standby_node(it) => {
                 return Some(Next::Wait("waiting for the standby node"));
             }
-            Some(it) if it.state == TransferState::Copying => Goal::PrepareMove(it.id),
+            Some(it) if it.state == TransferState::Copying => {
+                // The move deletes the original, and only a new connection compares the copy's files with it.
+                if ![Goal::PrepareMove(it.id), Goal::FinishMove(it.id)].contains(&self.goal) {
+                    self.serial = None;
+                }
+                Goal::PrepareMove(it.id)
+            }
             // The users needn't stay stopped while all files are read.
             Some(it) if self.serial.is_none() => {
                 self.step = Step::Report(DataCommand::AdvanceTransfer(it.id, TransferStep::Resume));

@@ -35,6 +35,10 @@ impl StandbyCopies for LocalVolumes {
         let volumes = self.clone();
         let id = id.clone();
         let open = async move {
+            // Otherwise the record of the last sync would vouch for an empty copy.
+            if volumes.volume(&id).off_thread(move |point| has_lost_files(point, copy)).await? {
+                volumes.discard_incoming(&id, copy.stamp).await?;
+            }
             let data = volumes.stage(&id, copy).await?;
             let directory = data.parent().unwrap_or(&data).to_owned();
             let image = Image::at(&data);
@@ -132,4 +136,13 @@ impl StandbyCopies for LocalVolumes {
         let list = move || super::with_extension(&directory, |it| it.starts_with(DIVERGED)).collect();
         files::off_thread(list).await.unwrap_or_default()
     }
+}
+
+/// Returns true if a copy has had a sync, and its image or the directory of its files was deleted since.
+fn has_lost_files(point: &Path, copy: NewCopy) -> Result<bool, VolumeError> {
+    let directory = copies::beside(point, "incoming", Some(copy.stamp));
+    let data = directory.join("data");
+    let content = if copy.size.is_some() { Image::at(&data).file } else { data };
+    let exists = |path: &Path| path.try_exists().map_err(system("look at", path));
+    Ok(exists(&directory.join(StandbyCopy::SYNCED_FILE))? && !exists(&content)?)
 }

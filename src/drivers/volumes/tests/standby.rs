@@ -63,6 +63,25 @@ async fn sync_changes_the_copy_only_if_it_is_committed() {
 }
 
 #[tokio::test]
+async fn copy_whose_files_were_deleted_has_no_sync() {
+    for mebibytes in [0, 16] {
+        let disk = Disk::new();
+        let source = tempfile::tempdir().unwrap();
+        fs::write(source.path().join("rows"), "first").unwrap();
+        let (_, standby) = synced(&disk, mebibytes, source.path()).await;
+        let data = standby.data().to_owned();
+        drop(standby);
+
+        if mebibytes == 0 {
+            fs::remove_dir_all(data).unwrap();
+        } else {
+            fs::remove_file(data.with_extension("img")).unwrap();
+        }
+        assert_eq!(disk.standby(mebibytes, Some(1)).await.synced(), None);
+    }
+}
+
+#[tokio::test]
 async fn full_copy_grows_to_take_a_committed_sync() {
     let disk = Disk::new();
     let source = tempfile::tempdir().unwrap();

@@ -33,6 +33,9 @@ impl World {
         running: &mut RunningOperation,
         operation: SyncOperation,
     ) -> SimResult<Progress> {
+        if let SyncOperation::Connect { serial, .. } = operation {
+            self.close_earlier_links(&running.worker, serial)?;
+        }
         let numbers = self.resources(&running.worker)?.links.clone();
         let result = match operation {
             _ if running.read.is_none() && self.fails_by_chance() => {
@@ -81,6 +84,17 @@ impl World {
     fn slows_sync(&mut self, running: &RunningOperation) -> SimResult<bool> {
         let is_idle = self.daemon()?.raft.cluster.active_transfers().next().is_none();
         Ok(!self.wild && is_idle && self.up() < running.begun_at + Duration::from_secs(600))
+    }
+
+    /// A new connection replaces the one that a worker has, as before a move.
+    fn close_earlier_links(&mut self, worker: &Worker, serial: u64) -> SimResult {
+        let numbers = self.resources(worker)?.links.clone();
+        let links = &mut self.volumes.standby_links;
+        if numbers.iter().filter_map(|number| links.get(number)).any(|link| link.serial != serial) {
+            links.retain(|number, _| !numbers.contains(number));
+            self.resources(worker)?.links.clear();
+        }
+        Ok(())
     }
 
     fn connect_standby(
