@@ -138,6 +138,8 @@ impl Cluster {
         if outcome == Outcome::Succeeded {
             self.adopt_deferred_tasks(&deploy);
             self.keep_rolled_back_images(&deploy);
+        } else {
+            self.return_stranded_routes(&deploy);
         }
         self.remember(&deploy, outcome);
         self.end_renewals(&deploy);

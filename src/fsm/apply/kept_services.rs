@@ -42,6 +42,8 @@ impl Cluster {
             }
         }
 
+        super::stranded_routes::keep(&mut target, &next.target, present.services.values());
+
         let mut deploy = next.as_ref().clone();
         deploy.target = Arc::new(target);
         self.deploys.insert(deploy.id, Arc::new(deploy));

@@ -201,3 +201,42 @@ fn service_that_fills_its_nodes_takes_a_fix_while_one_is_away() {
         assert_eq!(world.deploy(id).outcome, Some(Outcome::Succeeded), "{order:?}");
     }
 }
+
+#[test]
+fn route_stays_with_a_stateful_service_if_its_successor_fails() {
+    let route = |path| Route::new("shop.test", path, 80.try_into().unwrap());
+    let mut protected = route("/admin");
+    protected.rules.allow_networks = vec!["10.0.0.0/8".parse().unwrap()];
+    let paths = |world: &World| {
+        let services = &world.cluster.projects.values().next().unwrap().services;
+        Vec::from_iter(services.values().flat_map(|it| &it.spec.routes).map(|route| route.path.clone()))
+    };
+
+    for (kept, is_queued) in [(vec![route("/")], false), (vec![], false), (vec![route("/")], true)] {
+        let mut world = World::new();
+        world.fails.push(("broken", CRASH));
+        let all = vec![route("/"), protected.clone(), route("/dropped")];
+        deploy(&mut world, vec![ServiceSpec { routes: all, ..database("v1") }]);
+
+        let taken = if kept.is_empty() { route("/") } else { protected.clone() };
+        let successor = ServiceSpec { routes: vec![taken], ..service("front", "broken", 1, &["db"]) };
+        let db = ServiceSpec { routes: kept.clone(), ..database("v2") };
+        let target = project("shop", vec![db, successor], vec![]);
+        world.begin(&target, DeployKind::Deploy);
+        if is_queued {
+            let change = ProjectChange {
+                deploy: NewDeploy::new(DeployKind::Deploy, target, "test"),
+                base_revision: None,
+                kept: ["front".parse().unwrap()].into(),
+                secrets: vec![],
+                origin: None,
+            };
+            world.apply(Command::ApplyProject(Box::new(change))).unwrap();
+        }
+        world.settle("shop/db");
+
+        assert_eq!(world.images("shop/db"), ["v2"]);
+        let expected: &[&str] = if kept.is_empty() { &["/", "/admin", "/dropped"] } else { &["/", "/admin"] };
+        assert_eq!(paths(&world), expected, "queued: {is_queued}");
+    }
+}
