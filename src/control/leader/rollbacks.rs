@@ -7,7 +7,10 @@
 //! - **A first deploy keeps its healthy services.** There is no release to return to.
 
 use mill_fsm::level::PROJECT_ROLLBACKS;
-use mill_fsm::{Change, Cluster, DeployKind, Outcome, Step, StepReason, StepState, StopReason, Version};
+use mill_fsm::{
+    Change, Cluster, Deploy, DeployKind, Outcome, Step, StepReason, StepState, StopReason, Version,
+    service_hash,
+};
 use mill_model::{Failure, NodeId, Phase, ProjectName, ServiceSpec, Workload};
 use mill_scheduler::{Health, RolloutStatus};
 
@@ -148,14 +151,19 @@ impl DeployContext<'_, '_, '_> {
         self.deploy.cancelled == Some(Outcome::Replaced)
     }
 
+    /// Returns true if the deploy that replaces this one has another version of a step's service. It mustn't wait for this one.
+    fn is_superseded(&self, step: &Step) -> bool {
+        let next = self.facts.cluster.waiting_deploys(&self.deploy.project).next();
+        let version_in = |deploy: &Deploy| Some(service_hash(deploy.target.service(&step.name)?));
+        self.is_replaced() && next.is_none_or(|next| version_in(next) != version_in(self.deploy))
+    }
+
     /// Returns true if a step keeps its result when another step fails.
     fn outlasts_failure(&self, step: &Step) -> bool {
         let mut stateful = self.deploy.steps.values().filter(|other| self.has_new_data(other));
         match step.change {
             Change::Remove => stateful.any(|other| self.takes_volume(other, step)),
-            Change::Create => stateful.any(|other| {
-                other.name == step.name || self.deploy.target.depends_on(&other.name).contains(&step.name)
-            }),
+            Change::Create => stateful.any(|other| self.deploy.target.needs(&other.name, &step.name)),
             _ => self.has_new_data(step),
         }
     }
@@ -163,7 +171,8 @@ impl DeployContext<'_, '_, '_> {
     /// Returns true if the new version of a stateful service runs. Canaries share their data with the old version.
     fn has_new_data(&self, step: &Step) -> bool {
         matches!(step.change, Change::Create | Change::Replace)
-            && (step.state == StepState::Done || step.state == StepState::Rolling && !self.is_replaced())
+            && (step.state == StepState::Done
+                || step.state == StepState::Rolling && !self.is_superseded(step))
             && !step.awaits_promotion()
             && self.deploy.target.service(&step.name).is_some_and(|spec| self.writes_old_data(spec))
     }

@@ -240,3 +240,37 @@ fn route_stays_with_a_stateful_service_if_its_successor_fails() {
         assert_eq!(paths(&world), expected, "queued: {is_queued}");
     }
 }
+
+#[test]
+fn database_that_is_starting_is_not_downgraded_for_a_deploy_with_its_version() {
+    let shop = |db, web| project("shop", vec![database(db), service("web", web, 1, &["db"])], vec![]);
+    let mut world = World::new();
+    world.begin(&shop("d1", "w1"), DeployKind::Deploy);
+    world.settle("shop/db");
+    let first = world.begin(&shop("d2", "w2"), DeployKind::Deploy);
+    while world.cluster.allocs.values().all(|alloc| alloc.deploy != first) {
+        assert!(world.decide() || world.work());
+    }
+
+    world.begin_replacing(&shop("d2", "w3"), DeployKind::Deploy, true);
+    world.settle("shop/db");
+    assert_eq!(world.state(first, "db"), StepState::Done);
+    assert_eq!(
+        (world.images("shop/db"), world.images("shop/web")),
+        (vec!["d2".to_owned()], vec!["w3".to_owned()])
+    );
+}
+
+#[test]
+fn stateful_service_keeps_its_indirect_new_dependencies() {
+    let mut world = World::new();
+    world.fails.push(("broken", CRASH));
+    deploy(&mut world, vec![database("v1")]);
+    let db = ServiceSpec { depends_on: vec!["api".parse().unwrap()], ..database("v2") };
+    let others = [("api", "a1", &["cache"][..]), ("cache", "c1", &[]), ("web", "broken", &["db"])];
+    let mut services = others.map(|(name, image, needed)| service(name, image, 1, needed)).to_vec();
+    services.push(db);
+    world.begin(&project("shop", services, vec![]), DeployKind::Deploy);
+    world.settle("shop/db");
+    assert_eq!(world.images("shop/cache"), ["c1"]);
+}
