@@ -87,6 +87,13 @@ impl DeployRecord {
 }
 
 impl Cluster {
+    /// Returns the config that a deploy would follow if it were queued now, and the open deploys succeeded.
+    pub fn spec_before_next_deploy(&self, name: &ProjectName) -> Option<ProjectSpec> {
+        let open = self.open_deploys(name).filter(|deploy| deploy.cancelled.is_none());
+        let last = open.filter(|deploy| !deploy.target.services.is_empty()).last();
+        last.map(|deploy| ProjectSpec::clone(&deploy.target)).or_else(|| self.last_spec(name))
+    }
+
     /// Returns a project as it runs, or as it ran before it was undeployed.
     pub fn last_spec(&self, name: &ProjectName) -> Option<ProjectSpec> {
         let project = self.projects.get(name)?;

@@ -19,12 +19,8 @@ use crate::plan::Notes;
 
 /// Warns of each service that a rollback returns to another image, on data that its present one has written.
 pub fn downgrades(cluster: &Cluster, target: &ProjectSpec) -> Vec<Warning> {
-    let Some(project) = cluster.projects.get(&target.name) else { return vec![] };
-    target
-        .services
-        .iter()
-        .filter_map(|earlier| downgrade(&project.services.get(&earlier.name)?.spec, earlier))
-        .collect()
+    let Some(present) = cluster.spec_before_next_deploy(&target.name) else { return vec![] };
+    target.services.iter().filter_map(|earlier| downgrade(present.service(&earlier.name)?, earlier)).collect()
 }
 
 /// The same for the cancellation of a deploy, which returns the services that it has begun to replace.

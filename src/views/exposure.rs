@@ -8,7 +8,7 @@ use mill_fsm::Cluster;
 use mill_fsm::level::CHOICES;
 use mill_model::choices::{DeployChoices, ServicePort};
 use mill_model::ingress::covers;
-use mill_model::route::Route;
+use mill_model::route::{ANY_HOST, Route, wildcard_above};
 use mill_model::{ProjectSpec, ServiceSpec};
 
 use crate::plan::Notes;
@@ -48,22 +48,32 @@ pub(crate) fn open_hosts(service: &ServiceSpec) -> BTreeSet<String> {
     hosts.filter(|host| !protected.is_empty() && !protected.contains(host)).cloned().collect()
 }
 
-/// Returns the protected routes whose pages anyone gets after a deploy.
+/// Returns the protected routes whose pages anyone gets after a deploy. Those of the deploys before it count too.
 pub fn opened_routes<'a>(cluster: &'a Cluster, target: &ProjectSpec) -> Vec<&'a Route> {
+    let routes = || target.services.iter().flat_map(|service| &service.routes);
     let is_opened = |old: &&Route| {
-        let routes = target.services.iter().flat_map(|service| &service.routes);
-        let receiver = routes
-            .filter(|new| new.host == old.host && covers(&new.path, &old.path))
+        let hosts = [Some(old.host.clone()), wildcard_above(&old.host), Some(ANY_HOST.to_owned())];
+        let host = hosts.into_iter().flatten().find(|host| routes().any(|new| new.host == *host));
+        let receiver = routes()
+            .filter(|new| Some(&new.host) == host.as_ref() && covers(&new.path, &old.path))
             .max_by_key(|new| new.path.len());
         receiver.is_some_and(|new| !new.rules.is_private() && new.rules.redirect.is_none())
     };
+
     let deployed =
         cluster.projects.get(&target.name).into_iter().flat_map(|project| project.services.values());
-    deployed
-        .flat_map(|service| &service.spec.routes)
-        .filter(|route| route.rules.is_private())
-        .filter(is_opened)
-        .collect()
+    let open = cluster.deploys.values().filter(|it| it.project == target.name && it.outcome.is_none());
+    let earlier =
+        deployed.map(|service| &*service.spec).chain(open.flat_map(|deploy| &deploy.target.services));
+    let mut opened: Vec<&Route> = vec![];
+    for route in
+        earlier.flat_map(|spec| &spec.routes).filter(|route| route.rules.is_private()).filter(is_opened)
+    {
+        if opened.iter().all(|other| other.host != route.host || other.path != route.path) {
+            opened.push(route);
+        }
+    }
+    opened
 }
 
 pub fn removed_protections(cluster: &Cluster, target: &ProjectSpec) -> Vec<plan::Warning> {

@@ -1,11 +1,11 @@
 //! Tests what a rollback returns, and what it keeps.
 
 use mill_cli::Exit;
-use mill_drivers_runtime::containers::Launch;
+use mill_drivers_runtime::containers::{Launch, Script};
 
 use super::client::{Client, only_node, run_test};
 use super::machine::TestNode;
-use super::until;
+use super::{ms, until};
 
 const COMPOSE: &str = "services:
   db: {image: 'registry.test/db:17', volumes: ['data:/data'], environment: {LOGIN: '${DB_PASSWORD}', MODE: '${MODE}'}}
@@ -183,5 +183,37 @@ fn cancellation_names_a_database_that_returns_to_its_earlier_image() {
 
         let output = root.expect("deploy --cancel", Exit::Ok).await;
         assert!(output.contains("db returns to an earlier image"), "{output}");
+    });
+}
+
+#[test]
+fn queued_rollback_keeps_the_database_of_the_deploy_before_it() {
+    run_test(async || {
+        let project = Project::new().await;
+        project.publish_db('b');
+        project.root.write("compose.yaml", &COMPOSE.replace("${TAG}", "v2"));
+        project.root.expect("deploy --detach --watch 1h --yes", Exit::Ok).await;
+
+        let output = project.root.expect("rollback --to 1 --detach", Exit::Ok).await;
+        assert!(output.contains("db keeps its image"), "{output}");
+    });
+}
+
+#[test]
+fn queued_deploy_is_compared_with_the_deploy_before_it() {
+    const SITE: &str = r#"project "notes"
+service "web" { image "registry.test/web:v1"; port 80; route "notes.localhost" RULE; }"#;
+    run_test(async || {
+        let node = only_node().await;
+        let open = SITE.replace("RULE", "");
+        node.end_of(node.begin(&open).await.id).await;
+        node.fakes.containers.script("slow", Script { ends: Some((ms(10), 1)), ..Script::default() });
+        node.begin(&SITE.replace("RULE", r#"allow-networks="10.0.0.0/8""#).replace("web:v1", "slow:v1"))
+            .await;
+
+        let root = Client::on_node(&node);
+        root.write("mill.kdl", &open);
+        let output = root.expect("deploy --detach", Exit::Ok).await;
+        assert!(output.contains("becomes open to anyone"), "{output}");
     });
 }

@@ -30,7 +30,14 @@ pub(super) fn check(
     match wanted.kind {
         DeployKind::Rollback { .. } => return Ok(with_present_requirements(cluster, target)),
         DeployKind::Deploy | DeployKind::Up { .. } => {
-            refuse_silent_drop(cluster, target)?;
+            if let Some(last) = cluster.last_spec(&target.name) {
+                refuse_silent_drop(&last, target)?;
+            }
+            if !wanted.replace {
+                cluster
+                    .open_deploys(&target.name)
+                    .try_for_each(|open| refuse_silent_drop(&open.target, target))?;
+            }
             refuse_disposable_standby(target)?;
             refuse_mirrored_standby(target)?;
             super::affinity::check(cluster, target)?;
@@ -191,8 +198,7 @@ fn note_implied_leases(cluster: &Cluster, target: &ProjectSpec, notes: &mut Note
 }
 
 /// An old checkout and a client of Mill 0.3 both leave the setting out.
-fn refuse_silent_drop(cluster: &Cluster, target: &ProjectSpec) -> Result<(), ApiError> {
-    let Some(last) = cluster.last_spec(&target.name) else { return Ok(()) };
+fn refuse_silent_drop(last: &ProjectSpec, target: &ProjectSpec) -> Result<(), ApiError> {
     let is_silent = target.services.iter().all(|service| service.availability.is_none());
     let mut required = last.services.iter().filter(|service| service.requires_high_availability());
     let is_dropped = |name| target.service(name).map_or(is_silent, |service| service.availability.is_none());
@@ -236,7 +242,7 @@ fn refuse_mirrored_standby(target: &ProjectSpec) -> Result<(), ApiError> {
 
 fn with_present_requirements(cluster: &Cluster, target: &Arc<ProjectSpec>) -> Arc<ProjectSpec> {
     let mut target = Arc::clone(target);
-    let Some(present) = cluster.last_spec(&target.name) else { return target };
+    let Some(present) = cluster.spec_before_next_deploy(&target.name) else { return target };
     for service in &mut Arc::make_mut(&mut target).services {
         if let Some(required) = present_requirement(&present, service) {
             service.availability = Some(required);

@@ -26,7 +26,7 @@ pub(super) fn keep(
     target: &mut ProjectSpec,
 ) -> Result<Vec<Warning>, ApiError> {
     // The data of a project that is down has followed its last config.
-    let Some(present) = cluster.last_spec(&project.name) else { return Ok(vec![]) };
+    let Some(present) = cluster.spec_before_next_deploy(&project.name) else { return Ok(vec![]) };
     let options: Vec<String> = services.iter().map(|name| format!(" --service {name}")).collect();
     let hint =
         format!("`mill rollback {}{} --to {to} --exact` returns that too", project.name, options.concat());
@@ -37,7 +37,9 @@ pub(super) fn keep(
         pin.version = versions.get(&pin.secret).copied().unwrap_or(pin.version);
     }
     let names: Vec<String> = versions.keys().map(ToString::to_string).collect();
-    if !names.is_empty() && project.is(target) {
+    let changes_nothing =
+        |target: &ProjectSpec| project.is(target) && cluster.open_deploys(&project.name).next().is_none();
+    if !names.is_empty() && changes_nothing(target) {
         return Err(ApiError::new(Code::Conflict, format!("#{to} differs only in {}", names.join(", ")))
             .because(
                 "a rollback keeps a database's secrets, because the database may accept only the new values",
@@ -65,7 +67,7 @@ pub(super) fn keep(
         }
     }
     // If the images are all that has changed, the user means them.
-    if !project.is(&with_images) {
+    if !changes_nothing(&with_images) {
         *target = with_images;
         warnings.extend(kept);
     }
