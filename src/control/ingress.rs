@@ -40,8 +40,11 @@ pub fn table(cluster: &Cluster, rotation: &Rotation) -> IngressTable {
     };
     for (service, spec) in cluster.served_services() {
         let is_closed = cluster.has_closed_ports(&service);
-        // A route for any host stands for a published port 80.
-        for route in spec.routes.iter().filter(|route| !is_closed || route.host != ANY_HOST) {
+        // A route for any host stands for a published port 80. A protected one stays, or its path would fall to another service.
+        let stays = |route: &&Route| {
+            !is_closed || route.host != ANY_HOST || route.rules.is_private() && route.path != "/"
+        };
+        for route in spec.routes.iter().filter(stays) {
             let host = table.hosts.entry(route.host.clone()).or_default();
             host.certificate = certificates.shown(&route.host).map(|(name, issued)| SealedCertificate {
                 name: name.to_owned(),
@@ -348,8 +351,10 @@ mod tests {
         let open = route("a.shop.test", "/", None);
         let company = route("a.shop.test", "/", Some("10.0.0.0/8"));
         let wildcard = route("*.shop.test", "/", None);
+        let admin_of_all = Route { host: wildcard.host.clone(), ..admin.clone() };
         for (before, after) in [
-            ([vec![open.clone(), admin.clone()], vec![]], [vec![open], vec![admin.clone()]]),
+            ([vec![open.clone(), admin.clone()], vec![]], [vec![open.clone()], vec![admin.clone()]]),
+            ([vec![], vec![open]], [vec![], vec![wildcard.clone(), admin_of_all]]),
             ([vec![], vec![company.clone()]], [vec![], vec![company, admin.clone()]]),
             ([vec![], vec![wildcard.clone()]], [vec![], vec![wildcard, admin.clone()]]),
         ] {
@@ -362,6 +367,31 @@ mod tests {
                 assert_eq!(table.find("a.shop.test", "/admin").unwrap().route.rules, admin.rules);
             }
         }
+    }
+
+    #[test]
+    fn header_that_a_canary_trusts_is_removed_from_the_start() {
+        let shop = |image, headers: &[&str]| {
+            let mut web = web(image, 80);
+            web.update.canary = 1;
+            web.routes[0].rules.forward_auth = Some(ForwardAuth {
+                service: "web".parse().unwrap(),
+                project: None,
+                port: 80.try_into().unwrap(),
+                path: "/check".to_owned(),
+                headers: headers.iter().map(ToString::to_string).collect(),
+            });
+            project("shop", vec![web], vec![])
+        };
+        let mut world = World::new();
+        for target in [shop("v1", &[]), shop("v2", &["x-user"])] {
+            world.begin(&target, DeployKind::Deploy);
+            world.settle("shop/web");
+        }
+
+        let table = table(&world.cluster, &Rotation::default());
+        let rules = &table.find("shop.test", "/").unwrap().route.rules;
+        assert_eq!(rules.forward_auth.as_ref().unwrap().headers, ["x-user"]);
     }
 
     #[test]
