@@ -169,7 +169,8 @@ impl Evidence {
             [&self.new, &self.old].map(|it| Requests { errors: it.errors, durations: &it.durations });
         let is_over = trial.is_canary && self.observed >= trial.until?.since(trial.since);
         let name = trial.step.name.clone();
-        match verdict::more_errors(new, old).or_else(|| verdict::slower(new, old).filter(|_| is_over)) {
+        let at_end = || verdict::slower(new, old).or_else(|| verdict::starved(new, old));
+        match verdict::more_errors(new, old).or_else(|| is_over.then(at_end).flatten()) {
             Some(regression) => Some(TrialChange::Fail(name, StepReason::Regression(regression))),
             None => is_over.then_some(TrialChange::Promote(vec![name])),
         }

@@ -40,14 +40,34 @@ pub fn more_errors(new: Requests<'_>, old: Requests<'_>) -> Option<Regression> {
 /// Finds that the new version has more slow requests: those that take twice as long as the time within which the old one answers
 /// nine in ten.
 pub fn slower(new: Requests<'_>, old: Requests<'_>) -> Option<Regression> {
+    let ms = slow_from_ms(old)?;
+    let (new, old) = (new.slower_than(ms), old.slower_than(ms));
+    is_worse(new, old, TRIAL_SLOW_PERCENT).then_some(Regression { slower_than_ms: Some(ms), new, old })
+}
+
+/// Finds that most of the few requests of a canary were slow or have failed, while the old version had many good ones. The ingress
+/// prefers replicas with few open requests, so the slowest canary gets the fewest.
+pub fn starved(new: Requests<'_>, old: Requests<'_>) -> Option<Regression> {
+    let ms = slow_from_ms(old)?;
+    let candidates = [
+        Regression { slower_than_ms: None, new: new.share(new.errors), old: old.share(old.errors) },
+        Regression { slower_than_ms: Some(ms), new: new.slower_than(ms), old: old.slower_than(ms) },
+    ];
+    candidates.into_iter().find(|Regression { new, old, .. }| {
+        // One slow request may be the program's first.
+        (2..TRIAL_REQUESTS_MIN).contains(&new.all)
+            && 2 * new.bad > new.all
+            && interval(*new).0 > interval(*old).1
+    })
+}
+
+fn slow_from_ms(old: Requests<'_>) -> Option<u32> {
     let is_usual = |ms: &u32| {
         let slow = old.slower_than(*ms);
         slow.all >= TRIAL_REQUESTS_MIN && slow.bad * 10 <= slow.all
     };
     let usual = DURATIONS_MS.into_iter().find(is_usual)?;
-    let ms = DURATIONS_MS.into_iter().find(|ms| *ms >= TRIAL_FAST_MS.max(2 * usual))?;
-    let (new, old) = (new.slower_than(ms), old.slower_than(ms));
-    is_worse(new, old, TRIAL_SLOW_PERCENT).then_some(Regression { slower_than_ms: Some(ms), new, old })
+    DURATIONS_MS.into_iter().find(|ms| *ms >= TRIAL_FAST_MS.max(2 * usual))
 }
 
 fn is_worse(new: Share, old: Share, margin_percent: u32) -> bool {
@@ -105,6 +125,17 @@ mod tests {
             let found =
                 slower(Requests { errors: 0, durations: &new }, Requests { errors: 0, durations: &old });
             assert_eq!(found.and_then(|found| found.slower_than_ms), ms, "{new:?} against {old:?}");
+        }
+    }
+
+    #[test]
+    fn few_requests_count_only_if_most_of_them_are_bad() {
+        let old = Requests { errors: 0, durations: &[585] };
+        for (fast, slow, errors, is_starved) in
+            [(0, 7, 0, true), (7, 0, 7, true), (0, 1, 0, false), (4, 3, 0, false), (0, 0, 0, false)]
+        {
+            let new = Requests { errors, durations: &[fast, 0, 0, 0, 0, 0, 0, 0, slow] };
+            assert_eq!(starved(new, old).is_some(), is_starved, "{new:?}");
         }
     }
 
