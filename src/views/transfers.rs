@@ -2,8 +2,9 @@
 
 use mill_api::backups::BackupStatus;
 use mill_api::transfers::{Transfer, TransferKind, TransferState};
+use mill_fsm::Alloc;
 use mill_fsm::transfer::{self as stored, TransferKind as Kind, TransferState as State};
-use mill_model::{Phase, Timestamp, Workload, WorkloadName};
+use mill_model::{Timestamp, Workload, WorkloadName};
 
 use crate::View;
 use crate::readiness::counts_as_healthy;
@@ -78,15 +79,15 @@ fn recovery(
     transfer: &stored::Transfer,
     paused_at: Timestamp,
 ) -> (Vec<WorkloadName>, Option<u64>) {
-    let services = view
-        .cluster
-        .projects
-        .get(&transfer.project)
-        .into_iter()
-        .flat_map(|project| project.services.values());
+    let Some(project) = view.cluster.projects.get(&transfer.project) else { return (vec![], None) };
+    let keeps_data = matches!(transfer.kind, Kind::Move { .. } | Kind::Failover { .. });
     let (mut starting, mut healthy_at) = (vec![], None);
-    for service in services {
+    for service in project.services.values() {
         let spec = &service.spec;
+        let owner = spec.container.network_owner().and_then(|name| project.services.get(name));
+        if owner.is_some_and(|owner| owner.target().replicas == 0) {
+            continue;
+        }
         let has_anonymous = view
             .cluster
             .anonymous_volumes(&transfer.project)
@@ -99,10 +100,13 @@ fn recovery(
             continue;
         }
         let workload = Workload { project: transfer.project.clone(), name: spec.name.clone() };
+        // A move leaves a crashed replica as it was, but new data is meant to work.
+        let has_ended_well =
+            |alloc: &Alloc| alloc.completed_with().is_some_and(|end| end.failure.is_none() || keeps_data);
         let healthy = view
             .cluster
             .allocs_of(&workload)
-            .filter(|alloc| counts_as_healthy(view, alloc) || alloc.status.phase == Phase::Completed);
+            .filter(|alloc| counts_as_healthy(view, alloc) || has_ended_well(alloc));
         let times: Vec<Timestamp> = healthy.map(|alloc| alloc.status.since).collect();
         starting.extend((times.len() < service.target().replicas as usize).then_some(workload.name));
         healthy_at = healthy_at.max(times.into_iter().max());

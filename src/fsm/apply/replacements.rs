@@ -68,7 +68,9 @@ impl Cluster {
         }
         for id in users {
             if let Some(user) = self.allocs.get(id).filter(|user| user.stop == Some(StopReason::Replaced)) {
-                self.put_alloc(Alloc { completion: self.completion_to_keep(user), ..user.as_ref().clone() });
+                // A replica that has crashed may have done so because of the old data.
+                let completion = self.completion_to_keep(user).filter(|end| end.failure.is_none());
+                self.put_alloc(Alloc { completion, ..user.as_ref().clone() });
             }
         }
     }

@@ -118,6 +118,22 @@ fn completed_seed_does_not_run_again_on_restored_data_that_has_its_work() {
 }
 
 #[test]
+fn service_that_has_crashed_for_good_runs_again_on_restored_data() {
+    let id: VolumeId = "shop/data".parse().unwrap();
+    let mut world = deployed(vec![ServiceSpec { may_end: true, ..mounting("job", &["data"], false) }]);
+    complete_with(&mut world, "job", Some(Failure::Exited { code: 1 }));
+
+    let group = (id.project, [(id.name, None)].into());
+    let kind = TransferKind::Restore { backup: "ab".to_owned() };
+    let restore =
+        new_transfer(world.cluster.next_transfer(world.now), group, replica(&world, "job").node, kind);
+    world.apply(DataCommand::BeginTransfer(restore.clone()).into()).unwrap();
+    world.apply(DataCommand::AdvanceTransfer(restore.id, TransferStep::Copied(Bytes(1))).into()).unwrap();
+    world.settle("shop/job");
+    assert_eq!(replica(&world, "job").status.phase, Phase::Healthy);
+}
+
+#[test]
 fn recovery_repeats_a_completed_service_only_if_no_backup_has_its_work() {
     let seed = mounting("job", &["data", "cache"], true);
     let migration = service("job", "job", 1, &[]);
