@@ -61,7 +61,10 @@ fn without_problem(view: &View<'_>, workload: &Workload) -> Option<Service> {
     let running = |alloc: &&&Arc<Alloc>| {
         matches!(alloc.status.phase, Phase::Running | Phase::Healthy | Phase::Unhealthy)
     };
-    let completed = count(live.iter().filter(|alloc| has_succeeded(alloc)).count());
+    let mut completed = count(live.iter().filter(|alloc| has_succeeded(alloc)).count());
+    if live.is_empty() {
+        completed = kept_completions(cluster, workload, shown.target.version);
+    }
     let (deploy, deployed_at) = origin(cluster, workload, shown.target.version);
     let container = shown.runnable.container();
     let deployed =
@@ -167,6 +170,18 @@ fn shown<'a>(view: &View<'a>, workload: &Workload) -> Option<WorkloadView<'a>> {
 fn step_of(cluster: &Cluster, workload: &Workload) -> Option<Step> {
     let step = cluster.active_deploy(&workload.project)?.steps.get(&workload.name)?.clone();
     (!step.state.is_ended()).then_some(step)
+}
+
+/// Counts the replicas that have completed, and have no successor yet because their volume is lost. They won't run again.
+fn kept_completions(cluster: &Cluster, workload: &Workload, version: Version) -> u32 {
+    let is_last = |alloc: &Alloc| {
+        cluster
+            .allocs_of(workload)
+            .all(|other| other.index != alloc.index || other.placed_at <= alloc.placed_at)
+    };
+    let has_succeeded = |alloc: &Alloc| alloc.completion.as_ref().is_some_and(|end| end.failure.is_none());
+    let own = cluster.allocs_of(workload).filter(|alloc| alloc.version == version);
+    count(own.filter(|alloc| is_last(alloc) && has_succeeded(alloc)).count())
 }
 
 fn service_state(
