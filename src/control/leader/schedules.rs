@@ -5,11 +5,13 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
+use mill_fsm::transfer::TransferKind;
 use mill_fsm::{Cluster, Command, Outcome, Project, Spawn};
 use mill_model::schedule::{Schedule, time_zone};
 use mill_model::spec::Overlap;
-use mill_model::{TaskSpec, Timestamp, Workload};
+use mill_model::{ProjectName, TaskSpec, Timestamp, Workload};
 
 use super::placement::Placer;
 use super::spawns::is_undeployed;
@@ -17,6 +19,9 @@ use super::{Decision, LeaderInput};
 
 /// Stands for the user who asked for a run. No token can have this name.
 const BY_SCHEDULE: &str = "its schedule";
+
+/// Time within which `mill volume restore --all` begins the restore of the next volume.
+const NEXT_RESTORE_WITHIN: Duration = Duration::from_secs(15);
 
 /// The last run that its schedule has started, of each task that has one.
 pub fn last_runs(cluster: &Cluster) -> BTreeMap<&Workload, &Arc<Spawn>> {
@@ -65,6 +70,10 @@ pub(super) fn start_due(facts: &LeaderInput<'_>, placing: &mut Placer<'_>, decis
         {
             continue;
         }
+        if let Some(until) = held_by_restore(facts, &project.name) {
+            decision.wake_at(until);
+            continue;
+        }
         match next_run(cluster, &workload, last) {
             Some(due) if due <= facts.now => decision.commands.push(Command::SpawnTask {
                 id: placing.fresh_id(&workload),
@@ -76,6 +85,14 @@ pub(super) fn start_due(facts: &LeaderInput<'_>, placing: &mut Placer<'_>, decis
             None => {}
         }
     }
+}
+
+/// Returns the time until which a project's tasks wait, because they might see only a part of its restored volumes.
+fn held_by_restore(facts: &LeaderInput<'_>, project: &ProjectName) -> Option<Timestamp> {
+    let transfers = facts.cluster.transfers.values().filter(|it| it.project == *project);
+    let restores = transfers.filter(|it| matches!(it.kind, TransferKind::Restore { .. }));
+    let last_end = restores.map(|it| it.ended_at().unwrap_or(facts.now)).max()?;
+    Some(last_end.after(NEXT_RESTORE_WITHIN)).filter(|until| facts.now < *until)
 }
 
 /// The end of the first deploy since which a task has had its present schedule.

@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
+use mill_fsm::DataCommand;
+use mill_fsm::transfer::{TransferKind, TransferStep};
 use mill_model::spec::Overlap;
 use mill_model::{AllocId, TaskSpec};
 
 use super::*;
+use crate::leader::transfers::new_transfer;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -61,4 +64,19 @@ fn missed_times_make_one_late_start_and_the_last_run_is_kept() {
     assert_eq!(world.cluster.spawns.keys().cloned().collect::<Vec<_>>(), last);
     runs_after(&mut world, MINUTE);
     assert!(world.cluster.spawns.len() == 1 && !world.cluster.spawns.contains_key(&last[0]));
+}
+
+#[test]
+fn task_waits_during_a_restore_of_its_project_and_until_the_next() {
+    let mut world = scheduled("* * * * *", Overlap::Skip);
+    let group = ("shop".parse().unwrap(), [("data".parse().unwrap(), None)].into());
+    let kind = TransferKind::Restore { backup: "ab".to_owned() };
+    let restore = new_transfer(world.cluster.next_transfer(world.now), group, NodeId(1), kind);
+    world.apply(DataCommand::BeginTransfer(restore.clone()).into()).unwrap();
+    assert_eq!(runs_after(&mut world, MINUTE), 0);
+
+    world.apply(DataCommand::AdvanceTransfer(restore.id, TransferStep::Copied(Bytes(1))).into()).unwrap();
+    world.settle("shop/report");
+    assert_eq!(runs_after(&mut world, MINUTE / 10), 0);
+    assert_eq!(runs_after(&mut world, MINUTE / 2), 1);
 }
