@@ -218,8 +218,9 @@ async fn with_companions(call: &Call, cluster: &Cluster, source: ReplacedCopy) -
     }
     let id = &source.volume;
     let mut sources = vec![source.clone()];
-    for name in cluster.volumes_written_with(id).iter().filter(|name| **name != id.name) {
-        let others = copies(call, &VolumeId::new(&id.project, name)).await?;
+    // The time identifies the transfer. The services don't, because the project may be down.
+    for other in cluster.volumes.keys().filter(|other| other.project == id.project && *other != id) {
+        let others = copies(call, other).await?;
         sources.extend(others.into_iter().find(|copy| copy.replaced_at == source.replaced_at));
     }
     Ok(sources)
