@@ -20,7 +20,7 @@ pub fn transfer(view: &View<'_>, transfer: &stored::Transfer) -> Transfer {
         State::Copying => (TransferState::Copying, obstacle(view, transfer)),
         State::Copied => (TransferState::Copied, obstacle(view, transfer)),
         State::Paused { .. } => (TransferState::Paused, obstacle(view, transfer)),
-        State::Done { .. } => (TransferState::Done, None),
+        State::Done { .. } => (TransferState::Done, awaited_directory(view, transfer)),
         State::Failed { reason, .. } => (TransferState::Failed, Some(reason.clone())),
         State::Cancelled { .. } => (TransferState::Cancelled, None),
     };
@@ -71,6 +71,15 @@ fn obstacle(view: &View<'_>, transfer: &stored::Transfer) -> Option<String> {
         .or_else(|| Some(format!("the task {} uses the volume", task()?.id)))
         .or_else(sync_failure)
         .or_else(mirror_state)
+}
+
+/// A directory gets its new files only after the transfer has completed, when its node cleans up.
+fn awaited_directory(view: &View<'_>, transfer: &stored::Transfer) -> Option<String> {
+    let cluster = view.cluster;
+    let leftovers = cluster.leftovers.iter().filter(|it| it.node == transfer.to && transfer.has(&it.volume));
+    let mut volumes = leftovers.filter_map(|leftover| cluster.volumes.get(&leftover.volume));
+    let path = volumes.find_map(|volume| volume.directory.as_ref().filter(|_| transfer.makes_copies()))?;
+    Some(format!("{} hasn't put the files into {path} yet", view.node_name(transfer.to)))
 }
 
 /// The services that aren't healthy again yet. If there are none, the milliseconds for which any was away.

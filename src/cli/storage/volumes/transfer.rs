@@ -90,17 +90,19 @@ pub(crate) async fn follow(
         }
         let stage = match transfer.state {
             TransferState::Failed | TransferState::Cancelled => return Err(failure(&transfer)),
-            TransferState::Done if transfer.starting.is_empty() => {
+            TransferState::Done if transfer.starting.is_empty() && transfer.reason.is_none() => {
                 let is_meant = |volume: &Volume| mirrors::is_part_of(&transfer, volume);
                 mirrors::wait_or_warn(ui, api, mirrors::STALLED_AFTER, is_meant).await?;
                 return Ok(transfer);
             }
-            TransferState::Done => Some(format!("starting {} on {}", list(&transfer.starting), transfer.to)),
+            TransferState::Done if !transfer.starting.is_empty() => {
+                Some(format!("starting {} on {}", list(&transfer.starting), transfer.to))
+            }
             _ if transfer.reason.is_some() => {
                 transfer.reason.as_ref().map(|reason| format!("waiting: {reason}"))
             }
             TransferState::Paused => Some("stopping the services that use the volume".to_owned()),
-            TransferState::Copying | TransferState::Copied => None,
+            TransferState::Copying | TransferState::Copied | TransferState::Done => None,
         };
         if stage != said || stage.is_none() && said_at.elapsed() >= PROGRESS_EVERY {
             ui.say(&stage.clone().unwrap_or_else(|| format!("{} copied", space(transfer.bytes.0))))?;
@@ -112,6 +114,9 @@ pub(crate) async fn follow(
                 format!("{id} has its data on {}, but {service} isn't healthy", transfer.to),
             )
             .hint(format!("`mill why {}/{service}` says why", transfer.project)));
+        }
+        if was_done && let Some(reason) = &transfer.reason {
+            check_cleanup(api, id, reason).await?;
         }
         let look = async {
             sleep(LOOK_EVERY).await;
@@ -186,4 +191,15 @@ pub(crate) fn say_secrets(ui: &mut Ui<'_>, restore: &Transfer) -> Result<(), Cli
         })?;
     }
     Ok(())
+}
+
+/// Fails if the node reports that it can't put a directory's files in place.
+async fn check_cleanup(api: &Api, id: &VolumeId, reason: &str) -> Result<(), CliError> {
+    let Some(cause) = api.call(mill_api::volumes::GET, id, &()).await.ok().and_then(|volume| volume.stuck)
+    else {
+        return Ok(());
+    };
+    Err(CliError::new(Exit::Failed, reason)
+        .because(cause)
+        .hint("fix the cause; the node keeps trying, and `mill status` reports it until then"))
 }
