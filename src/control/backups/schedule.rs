@@ -14,6 +14,10 @@ use mill_model::{ContainerSpec, ProjectName, Timestamp, VolumeId};
 /// Age up to which a backup protects a volume without a schedule. A script outside of Mill may request one each week.
 const UNSCHEDULED_BACKUP_AGE_MAX: Duration = Duration::from_secs(8 * 24 * 60 * 60);
 
+/// The time of the last backup of a volume whose schedule has gone with its config. It isn't at once: after `mill down`, a user may
+/// want to restore the latest backup.
+const NIGHTLY: &str = "0 3 * * *";
+
 /// Bind mounts below these paths hold sockets, devices, logs or temporary files instead of an application's data.
 const SYSTEM_PATHS: [&str; 7] = ["/dev", "/proc", "/run", "/sys", "/tmp", "/var/log", "/var/run"];
 
@@ -43,20 +47,20 @@ pub(super) fn schedule_of<'a>(cluster: &'a Cluster, id: &VolumeId) -> Option<Vol
     }
     let volume = cluster.volumes.get(id).filter(|volume| needs_backup(volume))?;
     let default = &cluster.backup_store.as_ref()?.schedule;
-    let expression = default.backups.as_deref()?;
     let time_zone = default.time_zone.as_deref();
     if is_configured(cluster, id, volume) {
+        let expression = default.backups.as_deref()?;
         return Some(VolumeSchedule { expression, time_zone, keep: default.keep, tiers: default.tiers });
     }
+
     // The volume's former config may have kept more backups. It needs another only after a one-off container or its
     // last service has written to it.
-    let once = VolumeSchedule { expression, time_zone, keep: u32::MAX, tiers: Tiers::default() };
-    volume
-        .backups
-        .last
-        .as_ref()
-        .is_none_or(|last| was_written_after(cluster, id, last.begun_at))
-        .then_some(once)
+    let expression = match (&volume.backups.last, default.backups.as_deref()) {
+        (None, default) => default?,
+        (Some(last), default) if was_written_after(cluster, id, last.begun_at) => default.unwrap_or(NIGHTLY),
+        (Some(_), _) => return None,
+    };
+    Some(VolumeSchedule { expression, time_zone, keep: u32::MAX, tiers: Tiers::default() })
 }
 
 /// Returns true if one of the allocs that the state still lists could write to a volume after this time.
@@ -116,9 +120,10 @@ pub fn unsaved_mounts(cluster: &Cluster) -> BTreeSet<(&ProjectName, &str)> {
     unsaved
 }
 
-/// A backup would pass a copy from another environment on to those who may not read its source.
+/// A backup would pass a copy from another environment on to those who may not read its source. Until its project's first deploy, a
+/// copy may still get a task that cleans it.
 pub(super) fn is_uncleaned(cluster: &Cluster, id: &VolumeId) -> bool {
-    cluster.volumes.get(id).is_some_and(|volume| volume.clean_task.is_some())
+    cluster.volumes.get(id).is_some_and(|volume| volume.clean_task.is_some() || volume.copied_from.is_some())
 }
 
 /// No replica gets an outdated copy of an anonymous volume again.

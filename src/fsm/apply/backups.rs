@@ -85,7 +85,10 @@ impl Cluster {
         if self.is_former_directory(id) {
             return Err(DataRefusal::FormerDirectory(id.clone()).into());
         }
-        if self.level >= DATA_ORIGINS && self.volumes.get(id).is_some_and(|it| it.clean_task.is_some()) {
+        let may_need_cleaning = |it: &crate::volume::Volume| {
+            it.clean_task.is_some() || self.level >= EXPECTED_BACKUPS && it.copied_from.is_some()
+        };
+        if self.level >= DATA_ORIGINS && self.volumes.get(id).is_some_and(may_need_cleaning) {
             return Err(DataRefusal::Uncleaned(id.clone()).into());
         }
         let volume = self.volumes.get_mut(id).filter(|volume| !volume.is_deleted);

@@ -434,3 +434,25 @@ fn long_pause_is_blamed_on_the_volumes_whose_files_were_copied() {
         assert_eq!(named.collect::<String>(), blamed, "{milliseconds} ms, copied: {copied:?}");
     }
 }
+
+#[test]
+fn volume_with_its_own_schedule_gets_a_last_backup_after_its_project_is_down() {
+    let mut world = with_policies(vec![nightly("x", 2)]);
+    let last = SavedBackup {
+        id: "ab".to_owned(),
+        begun_at: hour(3),
+        bytes: Bytes(1),
+        pause: None,
+        interval_days: None,
+    };
+    world.apply(DataCommand::ReportBackup { volume: Some(id("x")), result: Ok(last) }.into()).unwrap();
+    world.now = hour(12);
+    world.begin(&project("shop", vec![], vec![]), DeployKind::Undeploy);
+    world.settle("shop/a");
+
+    let next = |cluster: &Cluster| due(cluster, &id("x"), &cluster.volumes[&id("x")], &Timings::default());
+    assert_eq!(next(&world.cluster), Some(hour(27)));
+    world.cluster.volumes[&id("x")].copied_from = Some("production".parse().unwrap());
+    assert_eq!(next(&world.cluster), None, "a copy may still need cleaning");
+    assert!(world.apply(DataCommand::RequestBackup(id("x")).into()).is_err());
+}
