@@ -27,7 +27,9 @@ pub(super) struct NowArgs {
 pub(super) async fn run(ui: &mut Ui<'_>, api: &Api, project: Option<&ProjectName>) -> Result<(), CliError> {
     let api = &api.clone().consistent();
     let mut volumes = api.volumes().await?;
-    volumes.retain(|volume| volume.expects_backup() && project.is_none_or(|name| *name == volume.project));
+    volumes.retain(|volume| project.is_none_or(|name| *name == volume.project));
+    warn_of_unmounted_directories(ui, api, &volumes).await?;
+    volumes.retain(Volume::expects_backup);
     if volumes.is_empty() {
         return Err(CliError::new(Exit::Failed, "there is no volume to back up")
             .hint("`mill volume list` shows the volumes"));
@@ -62,4 +64,23 @@ pub(super) async fn run(ui: &mut Ui<'_>, api: &Api, project: Option<&ProjectName
         summary = summary.because(if is_named { line } else { format!("{id}: {line}") });
     }
     Err(summary.hint("fix the causes, and run the command again"))
+}
+
+/// Names the directories of projects that are down. Their backups would be older than those of the projects' volumes.
+async fn warn_of_unmounted_directories(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    volumes: &[Volume],
+) -> Result<(), CliError> {
+    let services = api.services().await?;
+    let is_down = |volume: &&Volume| services.iter().all(|it| it.workload.project != volume.project);
+    for volume in volumes.iter().filter(|it| !it.deleted && !it.expects_backup()).filter(is_down) {
+        if let Some(path) = &volume.directory {
+            ui.say(&format!(
+                "warning: {path} isn't backed up, because {} is down; deploy it, and use `mill stop` instead",
+                volume.project
+            ))?;
+        }
+    }
+    Ok(())
 }
