@@ -115,7 +115,9 @@ impl Answer {
         let text = String::from_utf8_lossy(&body);
         let code = element(&text, "Code");
         let kind = match status {
-            StatusCode::NOT_FOUND if code != "NoSuchBucket" => io::ErrorKind::NotFound,
+            StatusCode::NOT_FOUND if code == "NoSuchKey" => io::ErrorKind::NotFound,
+            // A proxy without a backend. The file may be the newest backup.
+            StatusCode::NOT_FOUND if code.is_empty() => io::ErrorKind::Interrupted,
             StatusCode::FORBIDDEN | StatusCode::METHOD_NOT_ALLOWED => io::ErrorKind::PermissionDenied,
             StatusCode::TOO_MANY_REQUESTS => io::ErrorKind::Interrupted,
             _ if status.is_server_error() || code == "RequestTimeout" => io::ErrorKind::Interrupted,
