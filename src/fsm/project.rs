@@ -97,7 +97,22 @@ impl Cluster {
     /// Returns a project as it runs, or as it ran before it was undeployed.
     pub fn last_spec(&self, name: &ProjectName) -> Option<ProjectSpec> {
         let project = self.projects.get(name)?;
-        if project.services.is_empty() { project.undeployed_spec().cloned() } else { Some(project.spec()) }
+        if !project.services.is_empty() {
+            return Some(project.spec());
+        }
+
+        // A stateful service may have kept the version of a later deploy that failed.
+        let mut spec = project.undeployed_spec()?.clone();
+        let is_undeploy = |past: &&DeployRecord| past.kind == DeployKind::Undeploy;
+        let undeploys = project.history.iter().rev().take_while(is_undeploy);
+        if let Some(first) = undeploys.last().and_then(|past| self.deploys.get(&past.deploy)) {
+            for service in &mut spec.services {
+                if let Some(ran) = first.before.get(&service.name) {
+                    service.clone_from(&ran.spec);
+                }
+            }
+        }
+        Some(spec)
     }
 }
 

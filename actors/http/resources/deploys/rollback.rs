@@ -56,9 +56,9 @@ pub(super) async fn begin(
         ));
     } else if !exact {
         warnings = databases::keep(&server, &cluster, project, (past.deploy, &services), &mut target)?;
-        warnings.extend(rotated_secrets::keep_users(project, &mut target));
+        warnings.extend(rotated_secrets::keep_users(&cluster, project, &mut target));
     }
-    warnings.extend(rotated_secrets::warnings(project, &target));
+    warnings.extend(rotated_secrets::warnings(&cluster, project, &target));
     warnings.extend(dropped_domains(&cluster, project, &target));
     grants::apply(&cluster, &caller.grant, &mut target, cluster.is_preview(&name))?;
     cluster.choices(&name).close_ports(&mut target);

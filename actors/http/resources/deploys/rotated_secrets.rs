@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mill_api::plan::{Warning, WarningCode};
-use mill_fsm::Project;
+use mill_fsm::{Cluster, Project};
 use mill_model::{Pin, ProjectSpec, SecretId};
 
 /// Keeps the present users of each route with `basic-auth`, unless the rollback would then change nothing.
-pub(super) fn keep_users(project: &Project, target: &mut ProjectSpec) -> Vec<Warning> {
-    let present = present_versions(project);
+pub(super) fn keep_users(cluster: &Cluster, project: &Project, target: &mut ProjectSpec) -> Vec<Warning> {
+    let present = present_versions(cluster, project);
     let mut with_users = target.clone();
     let mut kept = BTreeSet::new();
     for service in &mut with_users.services {
@@ -33,8 +33,8 @@ pub(super) fn keep_users(project: &Project, target: &mut ProjectSpec) -> Vec<War
     kept.into_iter().map(warning).collect()
 }
 
-pub(super) fn warnings(project: &Project, target: &ProjectSpec) -> Vec<Warning> {
-    let present = present_versions(project);
+pub(super) fn warnings(cluster: &Cluster, project: &Project, target: &ProjectSpec) -> Vec<Warning> {
+    let present = present_versions(cluster, project);
     let is_earlier = |pin: &&Pin| present.get(&pin.secret).is_some_and(|version| *version > pin.version);
     let earlier: BTreeSet<&Pin> = target.pins().filter(is_earlier).collect();
     let warning = |Pin { secret, version }: &Pin| {
@@ -47,6 +47,7 @@ pub(super) fn warnings(project: &Project, target: &ProjectSpec) -> Vec<Warning> 
     earlier.into_iter().map(warning).collect()
 }
 
-fn present_versions(project: &Project) -> BTreeMap<SecretId, u32> {
-    project.spec().pins().map(|pin| (pin.secret.clone(), pin.version)).collect()
+fn present_versions(cluster: &Cluster, project: &Project) -> BTreeMap<SecretId, u32> {
+    let spec = cluster.spec_before_next_deploy(&project.name);
+    spec.iter().flat_map(ProjectSpec::pins).map(|pin| (pin.secret.clone(), pin.version)).collect()
 }

@@ -274,3 +274,19 @@ fn stateful_service_keeps_its_indirect_new_dependencies() {
     world.settle("shop/db");
     assert_eq!(world.images("shop/cache"), ["c1"]);
 }
+
+#[test]
+fn project_that_is_down_remembers_the_database_of_a_failed_deploy() {
+    let shop = |db, web| project("shop", vec![database(db), service("web", web, 1, &["db"])], vec![]);
+    let mut world = World::new();
+    world.fails.push(("broken", CRASH));
+    for (target, kind) in [
+        (shop("d1", "w1"), DeployKind::Deploy),
+        (shop("d2", "broken"), DeployKind::Deploy),
+        (project("shop", vec![], vec![]), DeployKind::Undeploy),
+    ] {
+        world.begin(&target, kind);
+        world.settle("shop/db");
+    }
+    assert_eq!(world.cluster.last_spec(&"shop".parse().unwrap()).as_ref(), Some(&*shop("d2", "w1")));
+}
