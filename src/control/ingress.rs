@@ -10,7 +10,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mill_fsm::{Alloc, Cluster};
-use mill_model::ingress::{IngressPath, IngressPort, IngressTable, SealedCertificate, SealedSecret};
+use mill_model::ingress::{
+    IngressHost, IngressPath, IngressPort, IngressTable, SealedCertificate, SealedSecret,
+};
 use mill_model::ports::Protocol;
 use mill_model::route::{ANY_HOST, ForwardAuth, PublishedPort};
 use mill_model::spec::Route;
@@ -45,12 +47,7 @@ pub fn table(cluster: &Cluster, rotation: &Rotation) -> IngressTable {
             !is_closed || route.host != ANY_HOST || route.rules.is_private() && route.path != "/"
         };
         for route in spec.routes.iter().filter(stays) {
-            let host = table.hosts.entry(route.host.clone()).or_default();
-            host.certificate = certificates.shown(&route.host).map(|(name, issued)| SealedCertificate {
-                name: name.to_owned(),
-                chain: Arc::clone(&issued.chain),
-                key: Arc::clone(&issued.sealed_key),
-            });
+            let host = host_entry(cluster, &mut table, &route.host);
             // A route moves to another service of its project once the service before has given it up.
             host.paths
                 .entry(route.path.clone())
@@ -75,6 +72,17 @@ pub fn table(cluster: &Cluster, rotation: &Rotation) -> IngressTable {
     guards::add_for_other_versions(cluster, rotation, &mut table);
     handover::bridge(cluster, rotation, &mut table);
     table
+}
+
+/// Returns a host's entry, and creates it with its certificate if it is missing.
+fn host_entry<'a>(cluster: &Cluster, table: &'a mut IngressTable, name: &str) -> &'a mut IngressHost {
+    let host = table.hosts.entry(name.to_owned()).or_default();
+    host.certificate = cluster.certificates.shown(name).map(|(name, issued)| SealedCertificate {
+        name: name.to_owned(),
+        chain: Arc::clone(&issued.chain),
+        key: Arc::clone(&issued.sealed_key),
+    });
+    host
 }
 
 /// Adds each port of a range on its own. Only replicas in private mode have them.
@@ -392,6 +400,32 @@ mod tests {
         let table = table(&world.cluster, &Rotation::default());
         let rules = &table.find("shop.test", "/").unwrap().route.rules;
         assert_eq!(rules.forward_auth.as_ref().unwrap().headers, ["x-user"]);
+    }
+
+    #[test]
+    fn path_stays_served_while_an_existing_or_a_new_service_takes_it() {
+        let root = Route::new("shop.test", "/", 80.try_into().unwrap());
+        let below = Route { path: "/api".to_owned(), ..root.clone() };
+        let routed = |name: &str, image, routes: &[&Route]| ServiceSpec {
+            name: name.parse().unwrap(),
+            routes: routes.iter().copied().cloned().collect(),
+            ..web(image, 80)
+        };
+        for (before, after) in [
+            (vec![routed("api", "v1", &[])], [routed("web", "v1", &[]), routed("api", "v2", &[&root])]),
+            (vec![], [routed("web", "v1", &[&root]), routed("api", "v2", &[&below])]),
+        ] {
+            let mut world = World::new();
+            let services = [before, vec![routed("web", "v1", &[&root])]].concat();
+            world.begin(&project("shop", services, vec![]), DeployKind::Deploy);
+            world.settle("shop/web");
+
+            world.begin(&project("shop", after.to_vec(), vec![]), DeployKind::Deploy);
+            while world.decide() | world.work() {
+                let table = table(&world.cluster, &Rotation::default());
+                assert!(!table.find("shop.test", "/api").unwrap().replicas.is_empty());
+            }
+        }
     }
 
     #[test]

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use imbl::OrdMap;
+use mill_model::ingress::covers;
 use mill_model::names::VolumeName;
 use mill_model::spec::Route;
 use mill_model::{
@@ -359,8 +360,9 @@ impl Deploy {
     /// Lists the services that a new one may succeed: those that the deploy removes, and those whose route or port it takes.
     pub fn predecessors<'a>(&'a self, new: &'a ServiceSpec) -> impl Iterator<Item = &'a ServiceSpec> {
         let shares_clients = |old: &ServiceSpec| {
-            let has_route =
-                |route: &Route| old.routes.iter().any(|it| it.host == route.host && it.path == route.path);
+            let has_route = |route: &Route| {
+                old.routes.iter().any(|it| it.host == route.host && covers(&it.path, &route.path))
+            };
             new.routes.iter().any(has_route)
                 || new.listen.iter().any(|port| old.listen.iter().any(|it| it.at == port.at))
         };

@@ -8,22 +8,87 @@ use std::collections::BTreeSet;
 use std::net::SocketAddrV4;
 use std::sync::Arc;
 
-use mill_fsm::Cluster;
-use mill_model::ingress::IngressTable;
-use mill_model::{ServiceSpec, Workload};
+use mill_fsm::{Cluster, Deploy};
+use mill_model::ingress::{IngressTable, covers};
+use mill_model::route::Route;
+use mill_model::{ProjectSpec, ServiceSpec, Workload};
 
-use super::{addresses, path, port};
+use super::{addresses, host_entry, path, port};
 use crate::rotation::Rotation;
 use crate::service_of;
 
 pub(super) fn bridge(cluster: &Cluster, rotation: &Rotation, table: &mut IngressTable) {
     for deploy in cluster.active_deploys().into_values() {
-        let before = deploy.before.values().map(|service| &*service.spec);
-        for spec in deploy.target.services.iter().chain(before) {
-            let service = Workload { project: deploy.project.clone(), name: spec.name.clone() };
-            offer(cluster, rotation, (&service, spec), table);
+        let before = || deploy.before.values().map(|service| &*service.spec);
+        let name = |spec: &ServiceSpec| Workload { project: deploy.project.clone(), name: spec.name.clone() };
+        for spec in before() {
+            keep_passing(cluster, rotation, (&name(spec), spec), &deploy.target, table);
+        }
+        for spec in deploy.target.services.iter().chain(before()) {
+            offer(cluster, rotation, (&name(spec), spec), table);
+        }
+        postpone_new_paths(deploy, table);
+    }
+}
+
+/// Adds the routes and ports that a service has given up, and that their next service hasn't taken yet.
+fn keep_passing(
+    cluster: &Cluster,
+    rotation: &Rotation,
+    (service, spec): (&Workload, &ServiceSpec),
+    target: &ProjectSpec,
+    table: &mut IngressTable,
+) {
+    for route in spec
+        .routes
+        .iter()
+        .filter(|route| target.services.iter().any(|next| next.name != spec.name && declares(next, route)))
+    {
+        let paths = &mut host_entry(cluster, table, &route.host).paths;
+        paths.entry(route.path.clone()).or_insert_with(|| {
+            let mut own = path(cluster, rotation, service, spec, route);
+            keep_version(cluster, (service, spec), &mut Arc::make_mut(&mut own).replicas);
+            own
+        });
+    }
+
+    for published in spec.listen.iter().filter(|published| published.count.is_none()) {
+        let mut others = target.services.iter().filter(|next| next.name != spec.name);
+        if others.any(|next| next.listen.iter().any(|own| own.at == published.at)) {
+            table.ports.entry(published.at).or_insert_with(|| {
+                let mut own = port(cluster, rotation, service, published);
+                keep_version(cluster, (service, spec), &mut Arc::make_mut(&mut own).replicas);
+                own
+            });
         }
     }
+}
+
+/// Leaves a new open path to the route above it, which has served it so far, until the new service has a replica.
+fn postpone_new_paths(deploy: &Deploy, table: &mut IngressTable) {
+    let before = || deploy.before.values().map(|service| &*service.spec);
+    for route in deploy.target.services.iter().flat_map(|spec| &spec.routes) {
+        let is_served_so_far = before().flat_map(|spec| &spec.routes).any(|old| is_above(old, route));
+        if !is_served_so_far || before().any(|spec| declares(spec, route)) || route.rules.is_guarded() {
+            continue;
+        }
+        if let Some(host) = table.hosts.get_mut(&route.host)
+            && host
+                .paths
+                .get(&route.path)
+                .is_some_and(|new| new.replicas.is_empty() && new.route.rules.redirect.is_none())
+        {
+            host.paths.remove(&route.path);
+        }
+    }
+}
+
+fn is_above(old: &Route, new: &Route) -> bool {
+    old.host == new.host && covers(&old.path, &new.path)
+}
+
+fn declares(spec: &ServiceSpec, route: &Route) -> bool {
+    spec.routes.iter().any(|own| own.host == route.host && own.path == route.path)
 }
 
 /// Gives a service those of its routes and ports for which another service of its project has no replica.
