@@ -212,7 +212,10 @@ impl<'a> DeployContext<'a, '_, '_> {
                 .deploy
                 .service(&step.name)
                 .is_some_and(|it| self.deploy.predecessors(it).next().is_some());
-        if rollouts.is_done() && !(is_successor && rollouts.has_no_node()) {
+        // The replicas on nodes that are away would get a version that nothing has checked.
+        let has_replicas = self.facts.cluster.allocs_of(&self.workload(step)).any(|alloc| alloc.is_wanted());
+        let needs_node = is_successor || step.change == Change::Replace && has_replicas;
+        if rollouts.is_done() && !(needs_node && rollouts.has_no_node()) {
             return self.advance(step, StepState::Done, None);
         }
         let cause = RolloutCause { deploy: self.deploy.id, old: StopReason::Replaced };
