@@ -48,7 +48,13 @@ impl Cluster {
         for (name, mut service) in config.services.clone() {
             let Some(place) = moved(&name, &service.spec.container, &service.spec.place) else { continue };
             Arc::make_mut(&mut service.spec).place = place;
+            let former = service.version;
             service.version.hash = service_hash(&service.spec);
+            self.carry_completions(
+                &Workload { project: project.clone(), name: name.clone() },
+                former,
+                service.version,
+            );
             self.runnables.insert(service.version.hash, Runnable::Service(Arc::clone(&service.spec)));
             config.services.insert(name, service);
         }

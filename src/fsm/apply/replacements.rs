@@ -5,12 +5,13 @@
 //!   placed as completed, and no node starts it. So it follows its volumes, and everything that counts replicas sees it.
 //! - A replica with dependencies is placed at once, and only its start waits. No other replica can take its room meanwhile.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use mill_model::spec::VolumeMount;
-use mill_model::{AllocId, Ended, Failure, Phase, ProjectName, Timestamp, VolumeId};
+use mill_model::{AllocId, Ended, Failure, Phase, ProjectName, Timestamp, VolumeId, Workload};
 
-use crate::alloc::{Alloc, StopReason};
+use crate::alloc::{Alloc, StopReason, Version};
 use crate::cluster::Cluster;
 use crate::command::CommandOutput;
 use crate::deploy::StepState;
@@ -72,6 +73,19 @@ impl Cluster {
                 let completion = self.completion_to_keep(user).filter(|end| end.failure.is_none());
                 self.put_alloc(Alloc { completion, ..user.as_ref().clone() });
             }
+        }
+    }
+
+    /// Keeps a service's replicas completed when only its pin changes its version.
+    pub(super) fn carry_completions(&mut self, service: &Workload, from: Version, to: Version) {
+        if self.level < RESTORED_COMPLETIONS {
+            return;
+        }
+        let has_completed =
+            |alloc: &&Arc<Alloc>| alloc.completion.is_some() || alloc.completed_with().is_some();
+        let completed = self.allocs_of(service).filter(|alloc| alloc.version == from).filter(has_completed);
+        for alloc in completed.cloned().collect::<Vec<_>>() {
+            self.put_alloc(Alloc { version: to, ..alloc.as_ref().clone() });
         }
     }
 
