@@ -158,9 +158,17 @@ impl Files for Sftp {
             let flags = OpenFlags::CREATE | OpenFlags::TRUNCATE | OpenFlags::WRITE;
             let opened = self.session.open_with_flags_and_attributes(&fresh, flags, with_mode(0o600));
             let mut file = opened.await.map_err(to_io)?;
-            file.write_all(&content).await?;
-            file.flush().await?;
-            file.sync_all().await.map_err(to_io)?;
+            let written = async {
+                file.write_all(&content).await?;
+                file.flush().await?;
+                file.sync_all().await.map_err(to_io)
+            };
+            if let Err(error) = written.await {
+                // A part of a file would keep a full store full, so that not even a prune could write.
+                drop(file.close().await);
+                drop(self.session.remove_file(&fresh).await);
+                return Err(error);
+            }
             file.close().await?;
             match self.session.rename(&fresh, &path).await {
                 // A rename replaces no file in this protocol.
