@@ -6,7 +6,8 @@
 //! - restarted by: the daemon's root, without limit
 //!
 //! # Why
-//! A runtime that hangs takes orders and never answers them. Replicas would wait there while other nodes have room.
+//! A runtime that hangs takes orders and never answers them. Replicas would wait there while other nodes have room. One whose
+//! disk has turned read-only answers, but starts nothing, so it counts as silent too.
 
 #[cfg(test)]
 mod tests;
@@ -26,7 +27,15 @@ use crate::kit::{Actor, ActorContext, Crash, TaskHandle, TaskPanicked, TimerHand
 #[strum(serialize_all = "snake_case")]
 pub enum Msg {
     Ask,
-    Answered(Result<Result<(), ContainerError>, TaskPanicked>),
+    Answered(Result<Result<(), ProbeError>, TaskPanicked>),
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum ProbeError {
+    #[error(transparent)]
+    Runtime(#[from] ContainerError),
+    #[error("the data directory is read-only")]
+    ReadOnly,
 }
 
 #[derive(Clone)]
@@ -74,12 +83,17 @@ impl Actor for RuntimeProbe {
 }
 
 fn ask(ctx: &ActorContext<RuntimeProbe>, drivers: &Drivers) -> TaskHandle {
-    let (containers, within) = (drivers.containers.clone(), ctx.timings().runtime_probe);
-    ctx.spawn_task("ask", async move { containers.probe(within).await }, Msg::Answered)
+    let drivers = drivers.clone();
+    let within = ctx.timings().runtime_probe;
+    let probe = async move {
+        drivers.containers.probe(within).await?;
+        if drivers.records.is_read_only().await { Err(ProbeError::ReadOnly) } else { Ok(()) }
+    };
+    ctx.spawn_task("ask", probe, Msg::Answered)
 }
 
 impl RuntimeProbe {
-    fn answered(&mut self, ctx: &ActorContext<Self>, answer: Result<(), ContainerError>) {
+    fn answered(&mut self, ctx: &ActorContext<Self>, answer: Result<(), ProbeError>) {
         let was_silent = *self.args.is_silent.borrow();
         match answer {
             Ok(()) => {

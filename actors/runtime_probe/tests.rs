@@ -28,4 +28,8 @@ async fn runtime_is_silent_after_it_was_asked_in_vain_for_a_while() {
     fakes.containers.repair();
     seen.changed().await.unwrap();
     assert!(!*seen.borrow_and_update());
+
+    fakes.records.be_read_only(true);
+    tokio::time::sleep(2 * timings.runtime_silence).await;
+    assert!(*seen.borrow_and_update());
 }

@@ -41,7 +41,7 @@ const IMAGE_CHECK: Advice = Advice::mend(
 
 const RUNTIME: Advice = Advice::mend(
     "containers keep running, but the node gets no new replicas, and after 30 seconds its replicas are replaced on other nodes",
-    "run `systemctl restart containerd` on the node, which keeps containers running; `mill doctor` there shows details",
+    "run `systemctl restart containerd` on the node, which keeps containers running, or reboot if its disk is read-only; `mill doctor` there shows details",
 );
 
 const CLOCK_SET: Advice = Advice::mend(

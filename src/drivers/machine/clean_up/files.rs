@@ -13,8 +13,9 @@ use super::{CleanUpScope, Leftover, LeftoverKind, SweepError, system};
 
 /// Files of a node in its data directory, kept until it leaves its cluster. They are removed in this order: the
 /// node's identity comes last, and after it the lock.
-const HOME: [&str; 17] = [
+const HOME: [&str; 18] = [
     "allocs",
+    "allocs.probe",
     "logs",
     "scratch",
     "images",

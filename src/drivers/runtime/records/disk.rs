@@ -54,6 +54,14 @@ impl DiskRecords {
 
 #[async_trait]
 impl Records for DiskRecords {
+    async fn is_read_only(&self) -> bool {
+        // Since Linux 6.15, a failed ext4 no longer has the flag of a read-only mount. Opening a file changes nothing on a working one.
+        let probe = self.dir.with_extension("probe");
+        let open = move || fs::File::options().append(true).create(true).open(probe);
+        let opened = files::off_thread(open).await.flatten();
+        opened.is_err_and(|error| error.kind() == io::ErrorKind::ReadOnlyFilesystem)
+    }
+
     async fn write(&self, alloc: &AllocId, bytes: Vec<u8>) -> Result<(), RecordsError> {
         let dir = self.of(alloc);
         self.in_turn(alloc, move || write(&dir, &bytes).map_err(disk("write", dir.join(FILE)))).await

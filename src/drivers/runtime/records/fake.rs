@@ -81,6 +81,10 @@ impl State {
 
 #[async_trait]
 impl Records for FakeRecords {
+    async fn is_read_only(&self) -> bool {
+        self.lock().read_only
+    }
+
     async fn write(&self, alloc: &AllocId, bytes: Vec<u8>) -> Result<(), RecordsError> {
         let mut state = self.lock();
         state.refusal("write", alloc)?;

@@ -40,6 +40,9 @@ pub trait Records: Send + Sync + 'static {
 
     /// Removes what was kept. None there is as good.
     async fn remove(&self, alloc: &AllocId) -> Result<(), RecordsError>;
+
+    /// Returns true if the disk refuses all writes, as ext4 does after an I/O error. A full disk doesn't count.
+    async fn is_read_only(&self) -> bool;
 }
 
 /// Stored record of one alloc.
