@@ -91,10 +91,14 @@ impl Cluster {
 
     /// Lets the replicas run again that have crashed just before their mirror took over. The same failure has ended them.
     pub(super) fn forget_recent_crashes(&mut self, users: &[Alloc]) {
+        self.forget_crashes(users, TAKEOVER_TIME_MAX);
+    }
+
+    /// The same for crashes up to this age. A person may take any time to fail over.
+    pub(super) fn forget_crashes(&mut self, users: &[Alloc], age_max: Duration) {
         for user in users.iter().filter_map(|user| self.allocs.get(&user.id)).cloned().collect::<Vec<_>>() {
-            let is_recent_crash =
-                |end: &Ended| end.failure.is_some() && self.time.since(end.at) < TAKEOVER_TIME_MAX;
-            if user.completion.as_ref().is_some_and(is_recent_crash) {
+            let is_crash = |end: &Ended| end.failure.is_some() && self.time.since(end.at) < age_max;
+            if user.completion.as_ref().is_some_and(is_crash) {
                 self.put_alloc(Alloc { completion: None, ..user.as_ref().clone() });
             }
         }

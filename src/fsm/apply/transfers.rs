@@ -1,5 +1,7 @@
 //! Begins transfers, moves them on, and makes their copies the volumes.
 
+use std::time::Duration;
+
 use mill_model::{AllocId, Bytes, NodeId, Timestamp, TransferId, VolumeId, limits};
 
 use crate::alloc::{Alloc, StopReason};
@@ -224,6 +226,7 @@ impl Cluster {
         }
         let users: Vec<Alloc> = self.transfer_users(transfer).cloned().collect();
         self.fence_users(&users)?;
+        self.forget_crashes(&users, Duration::MAX);
         self.complete(transfer, transfer.id.stamp())
     }
 
