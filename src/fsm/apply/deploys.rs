@@ -148,14 +148,15 @@ impl Cluster {
         }
         self.record(changed(&deploy));
         let project = deploy.project.clone();
-        self.deploys.insert(id, Arc::new(deploy));
+        let deploy = Arc::new(deploy);
+        self.deploys.insert(id, Arc::clone(&deploy));
         self.follow_restored_directories(&project);
         self.track_directories(&project);
         self.release_former_directories(&project);
         self.release_layers(&project);
         self.record_storage(&project);
         self.forget_old_deploys(&project);
-        self.update_kept_services(&project);
+        self.update_kept_services(&deploy);
         self.start_next(&project);
         self.prune_runnables();
         self.prune_secrets();

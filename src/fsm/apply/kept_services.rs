@@ -5,14 +5,16 @@
 
 use std::sync::Arc;
 
-use mill_model::{ContainerSpec, ProjectName, ServiceSpec};
+use mill_model::{ContainerSpec, ServiceSpec};
 
 use crate::cluster::Cluster;
+use crate::deploy::Deploy;
 use crate::level::LATE_KEPT_SERVICES;
 
 impl Cluster {
-    /// Updates the project's deploy that begins next.
-    pub(super) fn update_kept_services(&mut self, project: &ProjectName) {
+    /// Updates the deploy that begins after one that has just ended.
+    pub(super) fn update_kept_services(&mut self, ended: &Deploy) {
+        let project = &ended.project;
         let next = self.waiting_deploys(project).next().filter(|deploy| !deploy.kept.is_empty());
         let Some((next, present)) = next.zip(self.projects.get(project)) else { return };
         if self.level < LATE_KEPT_SERVICES {
@@ -42,6 +44,14 @@ impl Cluster {
             }
         }
 
+        // The request couldn't name a service that was removed at its time, and has returned in a rollback.
+        for (name, service) in
+            present.services.iter().filter(|(name, _)| ended.target.service(name).is_none())
+        {
+            if target.workloads().all(|(other, ..)| other != name) {
+                target.services.push(service.spec.as_ref().clone());
+            }
+        }
         super::stranded_routes::keep(&mut target, &next.target, present.services.values());
 
         let mut deploy = next.as_ref().clone();
