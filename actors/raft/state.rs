@@ -97,7 +97,8 @@ impl Raft {
                     warn!(file = %cut.file, offset = cut.offset, bytes = cut.length, "truncated an incomplete write at the end of the Raft log");
                 }
                 info!(entries = recovered.entries.len(), "log recovered");
-                match takes_over.then(|| state_of_log(&recovered)).transpose()? {
+                let is_absent = |node| args.published.down.borrow().contains_key(&node);
+                match takes_over.then(|| state_of_log(&recovered, &is_absent)).transpose()? {
                     Some(state) => Replica::take_over(&config, *recovered, state)?,
                     None => Replica::open(&config, *recovered)?,
                 }

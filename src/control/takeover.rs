@@ -2,6 +2,7 @@
 
 use mill_consensus::Kind;
 use mill_fsm::{Cluster, Halt};
+use mill_model::NodeId;
 use mill_wal::RecoveredLog;
 use thiserror::Error;
 
@@ -19,7 +20,10 @@ pub enum StateOfLogError {
 ///
 /// # Errors
 /// The log has no state, or another version of Mill wrote it.
-pub fn state_of_log(log: &RecoveredLog) -> Result<Vec<u8>, StateOfLogError> {
+pub fn state_of_log(
+    log: &RecoveredLog,
+    is_absent: &dyn Fn(NodeId) -> bool,
+) -> Result<Vec<u8>, StateOfLogError> {
     let mut cluster = match &log.snapshot {
         Some(snapshot) => Cluster::from_snapshot(&snapshot.data)?,
         None => return Err(StateOfLogError::Missing),
@@ -31,5 +35,6 @@ pub fn state_of_log(log: &RecoveredLog) -> Result<Vec<u8>, StateOfLogError> {
         // What is refused changes nothing, as in every node that applies it.
         let _ = cluster.apply(&entry.data)?;
     }
+    cluster.note_absences_in_recovery(is_absent);
     Ok(cluster.to_snapshot())
 }

@@ -22,6 +22,7 @@ impl Cluster {
         renumber(&mut other, epoch);
         merged.volumes.append(&mut other.volumes);
         merged.plan.volumes.append(&mut other.plan.volumes);
+        merged.absent_in_recovery.append(&mut other.absent_in_recovery);
         self.mirrors.remove(&from);
         self.put_mirror(merged);
         Ok(())

@@ -79,6 +79,7 @@ impl Cluster {
             ..mirror.pair.without_secondary()
         };
         mirror.copy_complete_at = None;
+        mirror.absent_in_recovery.clear();
         self.follow_primary(&mut mirror)?;
 
         let state = TransferState::Done { paused_at: Some(self.time), at: self.time };

@@ -1,6 +1,6 @@
 //! Creates mirrors, applies the steps of their nodes, and takes volumes and nodes out of them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use mill_model::limits::MIRROR_PORTS;
 use mill_model::mirror::{MirrorEpoch, MirrorId, MirrorKey};
@@ -161,6 +161,7 @@ impl Cluster {
             copy_complete_at: None,
             former: None,
             is_primary_given_up: false,
+            absent_in_recovery: BTreeSet::new(),
             unprotected_since: self.time,
             primary_report: MirrorReport::default(),
             secondary_report: MirrorReport::default(),
@@ -207,6 +208,9 @@ impl Cluster {
         }
 
         self.notify_of_step(&mirror, request.step, was_in_sync);
+        if matches!(request.step, MirrorStep::ContinueAlone | MirrorStep::Promote) {
+            self.set_absent_copy_aside(&mut mirror);
+        }
         match request.step {
             MirrorStep::ContinueAlone => self.apply_plan(&mut mirror, &request.sizes),
             MirrorStep::Start => mirror.copy_complete_at = None,
@@ -240,6 +244,9 @@ impl Cluster {
         let (kind, node, detail) = match step {
             // The end of its transfer is the notice.
             MirrorStep::Promote if self.switch_of(mirror).is_some() => return,
+            MirrorStep::Promote if !mirror.absent_in_recovery.is_empty() => {
+                (NoticeKind::VolumeFailedOver, Some(mirror.pair.primary), "the data that it had")
+            }
             MirrorStep::Promote => {
                 (NoticeKind::VolumeFailedOver, Some(mirror.pair.primary), "every committed write")
             }
@@ -248,6 +255,26 @@ impl Cluster {
             _ => return,
         };
         mirror.volume_ids().for_each(|id| self.notify_of_volume(kind, &id, node, detail.to_owned()));
+    }
+
+    /// Notes the unreachable nodes of a forced recovery in the mirrors whose secondary may have taken over, or lost its primary.
+    pub fn note_absences_in_recovery(&mut self, is_absent: &dyn Fn(NodeId) -> bool) {
+        for (id, mut mirror) in self.mirrors.clone() {
+            if self.level >= MIRROR_CHANGES && mirror.pair.phase.involves_secondary() {
+                let nodes = [mirror.pair.primary].into_iter().chain(mirror.pair.secondary);
+                mirror.absent_in_recovery.extend(nodes.filter(|node| is_absent(*node)));
+                self.mirrors.insert(id, mirror);
+            }
+        }
+    }
+
+    /// Keeps the copy that the primary has just given up from being overwritten, if it may have the newest writes.
+    fn set_absent_copy_aside(&mut self, mirror: &mut Mirror) {
+        let absent = std::mem::take(&mut mirror.absent_in_recovery);
+        if let Some(node) = mirror.pair.secondary.filter(|node| absent.contains(node)) {
+            mirror.volume_ids().for_each(|id| self.leave_copy(id, node, LeftoverKind::Diverged));
+            mirror.copy_complete_at = None;
+        }
     }
 
     /// Must not fail: the primary's writes wait for this entry.

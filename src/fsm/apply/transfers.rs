@@ -382,7 +382,10 @@ impl Cluster {
     }
 
     pub(super) fn leave_over(&mut self, leftover: Leftover) {
-        if self.nodes.contains_key(&leftover.node) {
+        // A node that has yet to set this data aside would delete it first.
+        let is_to_be_kept = self.level >= MIRROR_CHANGES
+            && self.leftovers.contains(&Leftover { kind: LeftoverKind::Diverged, ..leftover.clone() });
+        if self.nodes.contains_key(&leftover.node) && !is_to_be_kept {
             self.leftovers.insert(leftover);
         }
     }

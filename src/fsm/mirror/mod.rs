@@ -48,6 +48,8 @@ pub struct Mirror {
     pub former: Option<OldCopy>,
     /// True if the primary's disk or container runtime hangs. The secondary then takes over although it is connected.
     pub is_primary_given_up: bool,
+    /// Its nodes that were unreachable in a forced recovery. One may have continued alone in the lost part of the log.
+    pub absent_in_recovery: BTreeSet<NodeId>,
     /// The time at which the secondary was chosen, or has fallen behind.
     pub unprotected_since: Timestamp,
     pub primary_report: MirrorReport,

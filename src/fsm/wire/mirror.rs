@@ -38,6 +38,7 @@ impl Wire for Mirror {
                 .former
                 .map(|it| pb::OldMirrorCopy { node: it.node.0, complete_at_ms: it.complete_at.0 }),
             is_primary_given_up: self.is_primary_given_up,
+            absent_in_recovery: self.absent_in_recovery.iter().map(|node| node.0).collect(),
             unprotected_since_ms: self.unprotected_since.0,
             primary_report: Some(self.primary_report.wire()),
             secondary_report: Some(self.secondary_report.wire()),
@@ -68,6 +69,7 @@ pub(super) fn read(message: pb::VolumeMirror) -> Result<(MirrorId, Mirror), Malf
             .former
             .map(|it| OldCopy { node: NodeId(it.node), complete_at: time(it.complete_at_ms) }),
         is_primary_given_up: message.is_primary_given_up,
+        absent_in_recovery: message.absent_in_recovery.into_iter().map(NodeId).collect(),
         unprotected_since: time(message.unprotected_since_ms),
         primary_report: report(message.primary_report)?,
         secondary_report: report(message.secondary_report)?,

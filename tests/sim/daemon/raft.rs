@@ -83,13 +83,15 @@ impl World {
                 return broken("the log is gone");
             }
             Ok(Recovery::Empty) => Replica::bootstrap(&config, LOG, Cluster::default().to_snapshot()),
-            Ok(Recovery::Log(recovered)) if self.takes_over() => match state_of_log(&recovered) {
-                Ok(state) => {
-                    self.forget_lost_writes(&state)?;
-                    Replica::take_over(&config, *recovered, state)
+            Ok(Recovery::Log(recovered)) if self.takes_over() => {
+                match state_of_log(&recovered, &|node| node != here) {
+                    Ok(state) => {
+                        self.forget_lost_writes(&state)?;
+                        Replica::take_over(&config, *recovered, state)
+                    }
+                    Err(error) => return broken(format!("the node can't take over: {error}")),
                 }
-                Err(error) => return broken(format!("the node can't take over: {error}")),
-            },
+            }
             Ok(Recovery::Log(recovered)) => Replica::open(&config, *recovered),
             Err(error) => return self.refused(&error),
         };

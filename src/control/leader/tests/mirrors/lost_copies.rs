@@ -49,3 +49,21 @@ fn secondary_that_never_gets_ready_is_replaced() {
         assert_eq!(mirror(&world).plan.secondary, Some(NodeId(expected)));
     }
 }
+
+#[test]
+fn copy_of_a_node_that_missed_a_forced_recovery_is_set_aside() {
+    for (absent, survivor, first_step) in [(1, 2, MirrorStep::Promote), (2, 1, MirrorStep::ContinueAlone)] {
+        let mut world = in_sync();
+        world.down.insert(NodeId(absent));
+        world.cluster.note_absences_in_recovery(&|node| node == NodeId(absent));
+        world.cluster = Cluster::from_snapshot(&world.cluster.to_snapshot()).unwrap();
+        step(&mut world, survivor, first_step);
+        assert_eq!(mirror(&world).old_copy(), None);
+
+        world.pass(Duration::from_secs(200));
+        rest(&mut world);
+        sync(&mut world);
+        assert_eq!(roles(&world), (survivor, Some(3)));
+        assert_eq!(leftovers(&world), [(absent, LeftoverKind::Diverged); 2]);
+    }
+}
