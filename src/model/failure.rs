@@ -226,6 +226,11 @@ impl Failure {
         }
     }
 
+    /// Returns true if a full disk kept a container from starting. Only the text of containerd's errors says so.
+    pub fn is_full_disk(&self) -> bool {
+        matches!(self, Self::Runtime { detail } if detail.to_ascii_lowercase().contains("no space left"))
+    }
+
     /// Returns the meaning of the failure, and advice for the user.
     pub fn advice(&self) -> Advice {
         match self {

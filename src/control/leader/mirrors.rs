@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use mill_fsm::mirror::{Mirror, MirrorPhase};
-use mill_fsm::{Cluster, Project};
+use mill_fsm::{Alloc, Cluster, Project};
 use mill_model::text::space;
-use mill_model::{NodeId, ProjectName, ServiceSpec, Timestamp, VolumeId};
+use mill_model::{Bytes, Failure, NodeId, ProjectName, ServiceSpec, Timestamp, VolumeId};
 use mill_scheduler::NodeMismatch;
 
 use self::plan::Planner;
@@ -25,6 +25,9 @@ pub const LACKS_DRBD: &str = "its kernel lacks DRBD or device-mapper";
 
 /// Time for which a mirror waits for a secondary that is down or can't work. It covers a reboot. Another node needs a full copy.
 pub(super) const REPLACE_AFTER: Duration = Duration::from_secs(3 * 60);
+
+/// Shortest time between two takeovers because of a full disk. If both disks are full, each interrupts all services of the mirror.
+const FULL_DISK_SWITCH_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Returns the time from which a mirror's secondary is replaced. `None` if it works, or isn't the secondary.
 pub(super) fn replacement_time(mirror: &Mirror, node: NodeId, idle: &DownNodes) -> Option<Timestamp> {
@@ -125,7 +128,7 @@ pub(super) fn advance(
 
     for mirror in cluster.mirrors.values() {
         let Some(secondary) = mirror.pair.secondary else { continue };
-        if lacks_runtime(facts, mirror) && !idle.contains(&secondary) {
+        if (lacks_runtime(facts, mirror) || lacks_disk_space(facts, mirror)) && !idle.contains(&secondary) {
             decision.commands.extend(cluster.give_up_primary(mirror).map(Into::into));
         }
         for id in mirror.volume_ids() {
@@ -149,4 +152,20 @@ fn lacks_runtime(facts: &LeaderInput<'_>, mirror: &Mirror) -> bool {
     facts.without_runtime.contains(&primary)
         && !facts.down.contains(&primary)
         && mirror.volume_ids().any(|id| facts.cluster.volume_users(&id).next().is_some())
+}
+
+/// Returns true if a full disk keeps one of the volumes' services from starting, and the secondary may have more space.
+fn lacks_disk_space(facts: &LeaderInput<'_>, mirror: &Mirror) -> bool {
+    let cluster = facts.cluster;
+    let cant_start = |user: &Alloc| {
+        let failure = user.status.ailment.as_ref().or_else(|| user.status.last_failure());
+        !user.is_task
+            && user.is_wanted()
+            && !user.status.phase.may_run()
+            && failure.is_some_and(Failure::is_full_disk)
+    };
+    let secondary = mirror.pair.secondary.and_then(|node| cluster.nodes.get(&node));
+    secondary.is_some_and(|node| node.volume_room != Some(Bytes(0)))
+        && facts.now.since(mirror.unprotected_since) >= FULL_DISK_SWITCH_INTERVAL
+        && mirror.volume_ids().any(|id| cluster.volume_users(&id).any(|(user, _)| cant_start(user)))
 }

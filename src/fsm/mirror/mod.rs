@@ -46,7 +46,7 @@ pub struct Mirror {
     pub copy_complete_at: Option<Timestamp>,
     /// The copy of an earlier secondary, until the present one is in sync.
     pub former: Option<OldCopy>,
-    /// True if the primary's disk or container runtime hangs. The secondary then takes over although it is connected.
+    /// True if the primary's disk hangs, or it can't start containers. The secondary then takes over although it is connected.
     pub is_primary_given_up: bool,
     /// Its nodes that were unreachable in a forced recovery. One may have continued alone in the lost part of the log.
     pub absent_in_recovery: BTreeSet<NodeId>,

@@ -28,3 +28,17 @@ fn move_to_a_full_node_leaves_the_mirror_in_sync() {
     rest(&mut world);
     assert!(mirror(&world).is_settled());
 }
+
+#[test]
+fn primary_whose_full_disk_starts_no_service_is_given_up() {
+    for (detail, is_given_up) in [("no such mount", false), ("write: No space left on device", true)] {
+        let mut world = in_sync();
+        world.pass(Duration::from_secs(60));
+        let user = world.cluster.volume_users(&ids()[0]).next().unwrap().0.status.clone();
+        let ailment = Some(Failure::Runtime { detail: detail.to_owned() });
+        let status = AllocStatus { phase: Phase::Waiting, revision: user.revision + 1, ailment, ..user };
+        world.apply(Command::ReportAllocs { node: NodeId(1), statuses: vec![status] }).unwrap();
+        rest(&mut world);
+        assert_eq!(mirror(&world).is_primary_given_up, is_given_up, "{detail}");
+    }
+}
