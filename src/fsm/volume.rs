@@ -63,6 +63,8 @@ pub struct Volume {
     pub data_created_at: Option<Timestamp>,
     /// True while its containers wait for a mirror: after its creation, and after a transfer has replaced its mirrored data.
     pub awaits_mirror: bool,
+    /// The end of its latest writer that the state has forgotten.
+    pub written_until: Option<Timestamp>,
 }
 
 impl Volume {

@@ -204,6 +204,7 @@ mod tests {
             copied_from: None,
             data_created_at: None,
             awaits_mirror: false,
+            written_until: None,
             owner: None,
             directory: Some("/srv/uploads".to_owned()),
             standby: None,

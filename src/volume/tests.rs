@@ -31,6 +31,7 @@ fn volume(created_at: u64) -> Volume {
         is_deleted: false,
         is_stamped: true,
         awaits_mirror: false,
+        written_until: None,
         copied_at: None,
         clean_task: None,
         copied_from: None,

@@ -53,23 +53,25 @@ pub(super) fn schedule_of<'a>(cluster: &'a Cluster, id: &VolumeId) -> Option<Vol
         return Some(VolumeSchedule { expression, time_zone, keep: default.keep, tiers: default.tiers });
     }
 
-    // The volume's former config may have kept more backups. It needs another only after a one-off container or its
-    // last service has written to it.
+    // The volume's former config may have kept more backups. It needs another only after a later write.
     let expression = match (&volume.backups.last, default.backups.as_deref()) {
         (None, default) => default?,
-        (Some(last), default) if was_written_after(cluster, id, last.begun_at) => default.unwrap_or(NIGHTLY),
+        (Some(last), default) if was_written_after(cluster, id, volume, last.begun_at) => {
+            default.unwrap_or(NIGHTLY)
+        }
         (Some(_), _) => return None,
     };
     Some(VolumeSchedule { expression, time_zone, keep: u32::MAX, tiers: Tiers::default() })
 }
 
-/// Returns true if one of the allocs that the state still lists could write to a volume after this time.
-fn was_written_after(cluster: &Cluster, id: &VolumeId, time: Timestamp) -> bool {
-    cluster.allocs.values().any(|alloc| {
-        alloc.workload.project == id.project
-            && (alloc.is_live() || alloc.status.since > time)
-            && cluster.mounts_of(alloc).any(|mount| mount.name == id.name && !mount.read_only)
-    })
+/// Returns true if a container or a transfer could write to a volume after this time.
+fn was_written_after(cluster: &Cluster, id: &VolumeId, volume: &Volume, time: Timestamp) -> bool {
+    volume.written_until.max(volume.copied_at) > Some(time)
+        || cluster.allocs.values().any(|alloc| {
+            alloc.workload.project == id.project
+                && (alloc.is_live() || alloc.status.since > time)
+                && cluster.mounts_of(alloc).any(|mount| mount.name == id.name && !mount.read_only)
+        })
 }
 
 /// Returns true if a service or task of the present config uses the volume.

@@ -202,7 +202,8 @@ impl Cluster {
 
     pub(super) fn forget_allocs(&mut self, allocs: &[AllocId]) -> ApplyResult {
         for id in allocs {
-            if self.allocs.get(id).is_some_and(|alloc| !alloc.is_live()) {
+            if let Some(alloc) = self.allocs.get(id).filter(|alloc| !alloc.is_live()).cloned() {
+                self.note_last_writes(&alloc);
                 self.drop_alloc(id);
                 self.spawns.remove(id);
             }

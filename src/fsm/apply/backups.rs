@@ -5,6 +5,7 @@ use std::sync::Arc;
 use mill_model::notice::NoticeKind;
 use mill_model::{ClusterKeyId, Timestamp, VolumeId};
 
+use crate::alloc::Alloc;
 use crate::backup::{
     BackupFailure, BackupStatus, BackupStore, SavedBackup, StateSaved, StorePruned, StoreSchedule,
     StoreVerified,
@@ -12,7 +13,7 @@ use crate::backup::{
 use crate::cluster::Cluster;
 use crate::command::{ApplyResult, CommandOutput};
 use crate::deploy::Deploy;
-use crate::level::{BACKUP_SETS, DATA_ORIGINS, EXPECTED_BACKUPS, LASTING_BACKUP_REQUESTS};
+use crate::level::{BACKUP_HISTORY, BACKUP_SETS, DATA_ORIGINS, EXPECTED_BACKUPS, LASTING_BACKUP_REQUESTS};
 use crate::rejected::{DataRefusal, Rejected};
 use crate::timeline::Notice;
 use crate::volume_kind::Operation;
@@ -94,6 +95,17 @@ impl Cluster {
         let volume = self.volumes.get_mut(id).filter(|volume| !volume.is_deleted);
         volume.ok_or_else(|| Rejected::NoSuchVolume(id.clone()))?.backups.requested_at = Some(self.time);
         Ok(CommandOutput::Plain)
+    }
+
+    /// Remembers the end of a writer, so that a volume that is no longer used still gets its last backup.
+    pub(super) fn note_last_writes(&mut self, ended: &Alloc) {
+        let written = self.mounts_of(ended).filter(|mount| self.level >= BACKUP_HISTORY && !mount.read_only);
+        let ids: Vec<VolumeId> = written.map(|it| VolumeId::new(&ended.workload.project, &it.name)).collect();
+        for id in ids {
+            if let Some(volume) = self.volumes.get_mut(&id) {
+                volume.written_until = volume.written_until.max(Some(ended.status.since));
+            }
+        }
     }
 
     /// A volume that can't be saved any more doesn't hold the deploy up.

@@ -129,6 +129,7 @@ impl Cluster {
             copied_from: None,
             data_created_at: None,
             awaits_mirror: false,
+            written_until: None,
             owner: None,
             directory: None,
             standby: None,

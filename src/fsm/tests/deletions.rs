@@ -35,6 +35,7 @@ fn volume(owner: Option<VolumeOwner>) -> Volume {
         is_deleted: false,
         is_stamped: true,
         awaits_mirror: false,
+        written_until: None,
         copied_at: None,
         clean_task: None,
         copied_from: None,

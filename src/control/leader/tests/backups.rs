@@ -452,6 +452,9 @@ fn volume_with_its_own_schedule_gets_a_last_backup_after_its_project_is_down() {
 
     let next = |cluster: &Cluster| due(cluster, &id("x"), &cluster.volumes[&id("x")], &Timings::default());
     assert_eq!(next(&world.cluster), Some(hour(27)));
+    world.apply(Command::ForgetAllocs(world.cluster.allocs.keys().cloned().collect())).unwrap();
+    assert_eq!((world.cluster.allocs.len(), next(&world.cluster)), (0, Some(hour(27))));
+
     world.cluster.volumes[&id("x")].copied_from = Some("production".parse().unwrap());
     assert_eq!(next(&world.cluster), None, "a copy may still need cleaning");
     assert!(world.apply(DataCommand::RequestBackup(id("x")).into()).is_err());
