@@ -103,6 +103,8 @@ pub struct Cluster {
     pub leftovers: OrdSet<Leftover>,
     pub mirrors: OrdMap<MirrorId, Mirror>,
     pub backup_store: Option<BackupStore>,
+    /// The last time at which a store was removed. Its backups may need the secrets from before.
+    pub store_removed_at: Option<Timestamp>,
     pub backup_watches: OrdMap<VolumeId, BackupWatch>,
     /// The last rehearsal of each project.
     pub rehearsals: OrdMap<ProjectName, Rehearsal>,
@@ -218,6 +220,7 @@ impl Default for Cluster {
             leftovers: OrdSet::new(),
             mirrors: OrdMap::new(),
             backup_store: None,
+            store_removed_at: None,
             backup_watches: OrdMap::new(),
             rehearsals: OrdMap::new(),
             verified_starts: OrdMap::new(),

@@ -48,9 +48,12 @@ impl Cluster {
             self.retained_secrets.remove(&pin(number));
         }
         let is_copy = id.scope.project().is_some_and(|project| self.rehearsal_in(project).is_some());
-        let retains = self.level >= BACKUP_HISTORY && self.backup_store.is_some() && !is_copy;
+        let retains = self.level >= BACKUP_HISTORY && !is_copy;
+        let saved_until =
+            if self.backup_store.is_some() { Some(Timestamp(u64::MAX)) } else { self.store_removed_at };
         if retains && let Some(old) = self.secrets.get(id) {
-            for (number, version) in old.versions.iter().filter(|(it, _)| !new.versions.contains_key(*it)) {
+            let lost = old.versions.iter().filter(|(number, _)| !new.versions.contains_key(*number));
+            for (number, version) in lost.filter(|(_, version)| Some(version.at) <= saved_until) {
                 let retained = RetainedSecret { version: version.clone(), retired_at: self.time };
                 self.retained_secrets.insert(pin(number), retained);
             }

@@ -286,7 +286,7 @@ async fn set(Call { server, caller, cluster, .. }: Call, request: StoreRequest) 
     access.other_store_until = match &present {
         Some(present) if present.location == access.location => present.other_store_until,
         // Only a store makes the cluster retain secrets.
-        None if cluster.retained_secrets.is_empty() => None,
+        None if cluster.retained_secrets.is_empty() => cluster.store_removed_at,
         _ => Some(cluster.time),
     };
     access.key = present.map(|present| present.key).unwrap_or_default();

@@ -30,6 +30,9 @@ impl Cluster {
             self.epochs.accepted_until = self.time;
         }
         if store.is_none() {
+            if self.backup_store.is_some() && self.level >= BACKUP_HISTORY {
+                self.store_removed_at = Some(self.time);
+            }
             for id in self.recovery.pending.clone() {
                 self.fail_recovery_of(id, "the backup store was removed".to_owned());
             }

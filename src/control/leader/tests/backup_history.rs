@@ -275,6 +275,25 @@ fn version_of_a_secret_stays_as_long_as_a_backup_from_its_time() {
 }
 
 #[test]
+fn secret_from_the_time_of_a_removed_store_is_retained() {
+    let mut store = Store::new(nightly("x", 2));
+    let [earlier, later]: [mill_model::SecretId; 2] = ["shop/old", "shop/new"].map(|id| id.parse().unwrap());
+    let set = |secret: &mill_model::SecretId| Command::SetSecret {
+        secret: secret.clone(),
+        sealed: vec![1],
+        by: String::new(),
+    };
+    store.apply(set(&earlier));
+    store.apply(DataCommand::SetStore(None).into());
+    store.world.now = hour(9);
+    store.apply(set(&later));
+    for secret in [earlier.clone(), later] {
+        store.apply(Command::DeleteSecret { secret, by: String::new() });
+    }
+    assert!(store.world.cluster.retained_secrets.keys().map(|pin| &pin.secret).eq([&earlier]));
+}
+
+#[test]
 fn backup_without_a_record_has_the_secrets_of_its_project_and_time() {
     let mut store = Store::new(nightly("x", 2));
     for (at, name) in [(1, "shop/key"), (1, "shop/gone"), (1, "blog/key"), (3, "shop/key"), (7, "shop/key")] {
