@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use mill_model::spec::paths_overlap;
 use mill_model::{ProjectName, Timestamp, VolumeId};
 
 use crate::Cluster;
@@ -24,9 +25,15 @@ pub struct VolumeRecovery {
 }
 
 impl Cluster {
-    /// Returns a volume for whose restore a project waits.
+    /// Returns a volume for whose restore a project waits: its own, or a directory that it shares with another project.
     pub fn awaited_volume(&self, project: &ProjectName) -> Option<&VolumeId> {
-        self.recovery.pending.iter().find(|id| id.project == *project)
+        let is_shared = |id: &VolumeId| {
+            let own = self.volumes.iter().filter(|(own, _)| own.project == *project);
+            let mut own = own.filter_map(|(_, volume)| volume.directory.as_ref());
+            let directory = self.volumes.get(id).and_then(|volume| volume.directory.as_ref());
+            directory.is_some_and(|directory| own.any(|path| paths_overlap(path, directory)))
+        };
+        self.recovery.pending.iter().find(|id| id.project == *project || is_shared(id))
     }
 
     /// Notes that a volume has data again, or needs none.

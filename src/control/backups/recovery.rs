@@ -1,5 +1,7 @@
 //! Chooses the backups and nodes for the restore of all volumes (see [`mill_fsm::recovery`]).
 
+use std::path::Path;
+
 use mill_fsm::level::{BACKUP_SETS, RUN_ACTIONS};
 use mill_fsm::recovery::VolumeRecovery;
 use mill_fsm::transfer::{Transfer, TransferKind};
@@ -77,7 +79,23 @@ pub fn next_volume(cluster: &Cluster) -> Option<&VolumeId> {
     let may_begin = cluster.level >= BACKUP_SETS
         && !recovery.awaits_store
         && cluster.active_transfers().count() < CONCURRENT_RESTORES_MAX;
-    recovery.pending.iter().filter(|_| may_begin).find(|id| cluster.transfer_of(id).is_none())
+    let mut waiting = recovery.pending.iter().filter(|id| may_begin && cluster.transfer_of(id).is_none());
+    // Two sets can each have a directory that waits for the other.
+    let first = waiting.clone().next().filter(|_| cluster.active_transfers().next().is_none());
+    waiting.find(|id| !waits_for_directory(cluster, id)).or(first)
+}
+
+/// Returns true if a later restore would overwrite this volume, or one of its set. An outer directory goes before an inner one,
+/// and an older backup before a newer one of the same path.
+fn waits_for_directory(cluster: &Cluster, id: &VolumeId) -> bool {
+    let saved_at = |id: &VolumeId| Some(cluster.volumes.get(id)?.backups.last.as_ref()?.begun_at);
+    let directories = cluster.recovery.pending.iter().filter_map(|id| {
+        let path = Path::new(cluster.volumes.get(id)?.directory.as_ref()?);
+        Some((path, saved_at(id), id))
+    });
+    let (set, others): (Vec<_>, Vec<_>) =
+        directories.partition(|(_, at, other)| other.project == id.project && *at == saved_at(id));
+    set.iter().any(|own| others.iter().any(|other| own.0.starts_with(other.0) && other < own))
 }
 
 /// Returns the command that begins a volume's restore, or that says why there is none.

@@ -1,7 +1,8 @@
 //! Implements `mill volume restore --all`, and chooses the backups of `--at`.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 
 use mill_api::allocs::WorkloadKind;
 use mill_api::backups::{BackupQuery, OF_PROJECT, ProjectBackups, StoredBackup};
@@ -80,7 +81,11 @@ impl Restore<'_> {
     ) -> Result<Vec<Transfer>, CliError> {
         let mut said = BTreeSet::new();
         let mut done: Vec<Transfer> = vec![];
-        while let Some((id, backup)) = next_backup(&found.backups, existing, &done) {
+        let mut directories = BTreeMap::new();
+        for volume in api.volumes().await? {
+            directories.extend(volume.directory.as_ref().map(|path| (volume.id(), PathBuf::from(path))));
+        }
+        while let Some((id, backup)) = next_backup(&found.backups, existing, &directories, &done) {
             let request = self.request(backup, &found.backups, existing, &done);
             let request = TransferRequest { displaces: !found.displaced.is_empty(), ..request };
             let attempt = async {
@@ -124,15 +129,23 @@ impl Restore<'_> {
 }
 
 /// Returns the newest backup that isn't restored yet, because the first restore gives the deleted secrets their values. A set is
-/// restored through one of its missing volumes, or the cluster would leave those out.
+/// restored through one of its missing volumes, or the cluster would leave those out. A directory waits for one that contains it,
+/// because that restore replaces its files too.
 fn next_backup<'a>(
     backups: &'a [StoredBackup],
     existing: &[VolumeId],
+    directories: &BTreeMap<VolumeId, PathBuf>,
     done: &[Transfer],
 ) -> Option<(&'a VolumeId, &'a StoredBackup)> {
     let is_due = |id: &VolumeId| done.iter().all(|transfer| !transfer.volumes.contains(&id.name));
-    let due = with_volumes(backups).filter(|(id, _)| is_due(id));
-    due.min_by_key(|(id, backup)| (Reverse(backup.at), existing.contains(id)))
+    let due = || with_volumes(backups).filter(|(id, _)| is_due(id));
+    let due_directories = || due().filter_map(|(id, backup)| Some((directories.get(id)?, backup.at)));
+    let waits = |set_at: Timestamp| {
+        due_directories().filter(|(_, at)| *at == set_at).any(|(inner, _)| {
+            due_directories().any(|(outer, at)| at != set_at && inner != outer && inner.starts_with(outer))
+        })
+    };
+    due().min_by_key(|(id, backup)| (waits(backup.at), Reverse(backup.at), existing.contains(id)))
 }
 
 /// Refuses to restore a part of the project while the rest has to wait for its node.

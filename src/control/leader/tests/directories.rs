@@ -1,6 +1,7 @@
 //! Tests directories of bind mounts as volumes: their records, their users, and the pins after a restore.
 
 use mill_fsm::DataCommand;
+use mill_fsm::backup::SavedBackup;
 use mill_fsm::transfer::{TransferKind, TransferStep};
 use mill_model::VolumeId;
 use mill_model::spec::{MountAccess, NodeMount, Place, pinned_node};
@@ -131,4 +132,34 @@ fn directory_of_a_lost_node_does_not_replace_that_of_another_project_with_its_pa
     begin_restore(&mut world, NodeId(3)).unwrap();
     assert_eq!(foreign_directory(&world.cluster, &id()).unwrap().to_string(), "crm/uploads");
     assert_eq!(foreign_writer(&world.cluster, &id()).unwrap().to_string(), "crm/web");
+}
+
+#[test]
+fn recovery_restores_the_inner_directory_and_the_newer_backup_last() {
+    for (path, saved_at, first) in [
+        ("/srv/uploads", 1, "crm"),
+        ("/srv/uploads", 3, "shop"),
+        ("/srv", 3, "crm"),
+        ("/srv/uploads/db", 1, "shop"),
+    ] {
+        let mut world = three_nodes();
+        deploy(&mut world, services(true));
+        let mut other = services(true).remove(1);
+        other.container.options.mounts[0].source = path.to_owned();
+        world.begin(&project("crm", vec![other], vec![]), DeployKind::Deploy);
+        world.settle("crm/web");
+        for (volume, at) in [(id(), 2), ("crm/uploads".parse().unwrap(), saved_at)] {
+            let (id, begun_at) = ("ab".to_owned(), Timestamp(at));
+            let last = SavedBackup { id, begun_at, bytes: Bytes(1), pause: None, interval_days: None };
+            world.cluster.volumes[&volume].backups.last = Some(last);
+        }
+
+        let cluster = &mut world.cluster;
+        recovery::begin(cluster, None);
+        cluster.recovery.awaits_store = false;
+        let next = recovery::next_volume(cluster).unwrap().clone();
+        assert_eq!(next.project.as_str(), first, "{path} {saved_at}");
+        cluster.recovery.pending.remove(&next);
+        assert!(cluster.awaited_volume(&next.project).is_some());
+    }
 }
