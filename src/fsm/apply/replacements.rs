@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mill_model::spec::VolumeMount;
-use mill_model::{AllocId, Ended, Failure, Phase, ProjectName, Timestamp, VolumeId, Workload};
+use mill_model::{AllocId, ContainerSpec, Ended, Failure, Phase, ProjectName, Timestamp, VolumeId, Workload};
 
 use crate::alloc::{Alloc, StopReason, Version};
 use crate::cluster::Cluster;
@@ -74,6 +74,30 @@ impl Cluster {
                 self.put_alloc(Alloc { completion, ..user.as_ref().clone() });
             }
         }
+    }
+
+    /// Lists the completed sidecars of these replicas that may have written to their volumes, through the owner's ports.
+    pub(super) fn seeding_sidecars(&self, owners: &[AllocId]) -> Vec<AllocId> {
+        let is_seed = |alloc: &&Arc<Alloc>| {
+            alloc.network_of.as_ref().is_some_and(|owner| owners.contains(owner))
+                && alloc.completed_with().is_some()
+                && self
+                    .runnables
+                    .get(&alloc.version.hash)
+                    .is_some_and(|it| self.may_seed(&alloc.workload.project, it.container()))
+        };
+        self.allocs.values().filter(is_seed).map(|alloc| alloc.id.clone()).collect()
+    }
+
+    /// Returns true for a sidecar whose owner has a volume, and that can't have set the network namespace up.
+    fn may_seed(&self, project: &ProjectName, sidecar: &ContainerSpec) -> bool {
+        let owner = sidecar.network_owner().and_then(|name| self.projects.get(project)?.services.get(name));
+        self.level >= RESTORED_COMPLETIONS
+            && !sidecar.options.adds_capability("NET_ADMIN")
+            && owner.is_some_and(|owner| {
+                let container = &owner.spec.container;
+                container.persistent_volumes().next().is_some() || container.has_anonymous_volumes()
+            })
     }
 
     /// Keeps a service's replicas completed when only its pin changes its version.
@@ -151,6 +175,7 @@ impl Cluster {
         // Their work belongs to one node or one network namespace.
         let is_local = spec.per_node
             || spec.container.network_owner().is_some()
+                && !self.may_seed(&new.workload.project, &spec.container)
             || services.values().any(|other| other.spec.container.network_owner() == Some(&spec.name));
         if is_local {
             return None;

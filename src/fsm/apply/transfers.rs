@@ -212,7 +212,8 @@ impl Cluster {
         if self.transfer_users(transfer).any(|user| user.is_task) {
             return Err(DataRefusal::Overtaken.into());
         }
-        let users: Vec<AllocId> = self.transfer_users(transfer).map(|user| user.id.clone()).collect();
+        let mut users: Vec<AllocId> = self.transfer_users(transfer).map(|user| user.id.clone()).collect();
+        users.extend(self.seeding_sidecars(&users));
         let reason = if transfer.changes_node() { StopReason::Moved } else { StopReason::Replaced };
         self.stop_allocs(&users, reason)?;
         self.keep_completions(&users);

@@ -118,6 +118,31 @@ fn completed_seed_does_not_run_again_on_restored_data_that_has_its_work() {
 }
 
 #[test]
+fn completed_sidecar_runs_again_on_restored_data_only_if_it_may_set_the_network_up() {
+    let id: VolumeId = "shop/data".parse().unwrap();
+    for (cap_add, expected) in [(vec![], Phase::Completed), (vec!["NET_ADMIN".to_owned()], Phase::Healthy)] {
+        let mut database = sidecars::owner("vpn", 1);
+        database.container.volumes = mounting("vpn", &["data"], false).container.volumes;
+        database.update.order = UpdateOrder::StopFirst;
+        let mut seed = ServiceSpec { may_end: true, ..sidecars::sidecar("seed") };
+        seed.container.options.cap_add = cap_add;
+        let mut world = deployed(vec![database, seed]);
+        complete(&mut world, "app");
+        let old = replica(&world, "app");
+
+        let group = (id.project.clone(), [(id.name.clone(), None)].into());
+        let kind = TransferKind::Restore { backup: "ab".to_owned() };
+        let restore = new_transfer(world.cluster.next_transfer(world.now), group, old.node, kind);
+        world.apply(DataCommand::BeginTransfer(restore.clone()).into()).unwrap();
+        world.apply(DataCommand::AdvanceTransfer(restore.id, TransferStep::Copied(Bytes(1))).into()).unwrap();
+        world.settle("shop/vpn");
+        let new = replica(&world, "app");
+        assert!(new.id != old.id && new.status.phase == expected, "{new:?}");
+        assert_eq!(new.network_of.as_ref(), world.healthy("shop/vpn").first());
+    }
+}
+
+#[test]
 fn service_that_has_crashed_for_good_runs_again_on_restored_data() {
     let id: VolumeId = "shop/data".parse().unwrap();
     let mut world = deployed(vec![ServiceSpec { may_end: true, ..mounting("job", &["data"], false) }]);
