@@ -166,21 +166,20 @@ pub(super) fn read_archive(
         io::copy(&mut packed, &mut io::sink())?;
         allowed.set(ARCHIVE_HEADER_BYTES_MAX);
     }
-    check_end_mark(archive.into_inner().input)?;
+    check_end(CancellableReader { input: archive.into_inner().input, is_cancelled })?;
     writer.finish()
 }
 
-/// The mark has two blocks of zeros. The `tar` crate stops at the first, which may be a header that was destroyed.
-fn check_end_mark(input: impl Read) -> io::Result<()> {
-    let mut second = vec![];
-    input.take(size_of::<Header>() as u64).read_to_end(&mut second)?;
-    if second.iter().any(|byte| *byte != 0) {
-        return Err(io::Error::new(
+/// Only zeros may follow the last entry. The `tar` crate stops at the first such block, which may be a header that was destroyed.
+fn check_end(rest: impl Read) -> io::Result<()> {
+    let mut bytes = io::BufReader::new(rest).bytes();
+    match bytes.find(|byte| !matches!(byte, Ok(0))).transpose()? {
+        None => Ok(()),
+        Some(_) => Err(io::Error::new(
             io::ErrorKind::InvalidData,
-            "it is damaged: an entry has lost its header",
-        ));
+            "it is damaged: an entry has lost its header, or a second archive follows the first",
+        )),
     }
-    Ok(())
 }
 
 /// `None` for devices, and for records about the whole archive.

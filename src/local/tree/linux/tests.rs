@@ -240,6 +240,7 @@ fn incremental_archive_keeps_its_directories_and_a_lost_header_is_refused() {
     };
     unpack(&archive).unwrap();
     assert!(to.path().join("empty").is_dir());
+    assert!(unpack(&archive.repeat(2)).unwrap_err().to_string().contains("second archive"));
 
     let header = archive.chunks_mut(512).find(|block| block.starts_with(b"./rows")).unwrap();
     header.fill(0);
