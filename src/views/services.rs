@@ -89,7 +89,7 @@ fn without_problem(view: &View<'_>, workload: &Workload) -> Option<Service> {
         healthy: count(healthy.len()),
         restarts: live.iter().map(|alloc| alloc.status.incarnation.0.saturating_sub(1)).sum(),
         endpoints: endpoints(cluster, &healthy),
-        routes: routes(shown.runnable),
+        routes: routes(cluster, workload, shown.target.version),
         urls: deployed.map(|service| projects::urls(cluster, &view.down, &service.spec)).unwrap_or_default(),
         commit: cluster
             .projects
@@ -117,13 +117,16 @@ fn schedule(cluster: &Cluster, workload: &Workload, runnable: &Runnable) -> Opti
     })
 }
 
-fn routes(runnable: &Runnable) -> Vec<String> {
-    match runnable {
-        Runnable::Service(spec) => {
-            spec.routes.iter().map(|route| format!("{}{}", route.host, route.path)).collect()
-        }
-        Runnable::Task(_) => vec![],
-    }
+/// Returns the routes from the project's own config. Services of several projects can share a [`Runnable`], which has those of one.
+fn routes(cluster: &Cluster, workload: &Workload, version: Version) -> Vec<String> {
+    let deploy = cluster.active_deploy(&workload.project);
+    let stored = cluster.projects.get(&workload.project).and_then(|it| it.services.get(&workload.name));
+    let present = stored.filter(|it| it.version.hash == version.hash).map(|it| &*it.spec);
+    let spec = present
+        .or_else(|| deploy?.target.service(&workload.name))
+        .or_else(|| Some(&*deploy?.before.get(&workload.name)?.spec));
+    let routes = spec.into_iter().flat_map(|spec| &spec.routes);
+    routes.map(|route| format!("{}{}", route.host, route.path)).collect()
 }
 
 /// Data shown for a service or task.
