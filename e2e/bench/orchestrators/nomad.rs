@@ -11,7 +11,8 @@ use crate::harness::world::SETTLES_WITHIN;
 use crate::harness::{Context as _, Failed, PollResult, Running, docker, until};
 
 /// Nomad would create its cgroups at the root of the machine's hierarchies, where no one removes them.
-const START_WITHOUT_CGROUPS: &str = r#"mount -t tmpfs tmpfs /sys/fs/cgroup && exec nomad agent -config "$0""#;
+const START_WITHOUT_CGROUPS: &str =
+    r#"umount --recursive --lazy /sys/fs/cgroup && exec nomad agent -config "$0""#;
 
 pub(super) struct NomadCluster {
     /// Each host's dockerd and agent.
@@ -98,6 +99,7 @@ fn start_daemons(hosts: &Hosts, host: &Host) -> Result<[Running; 2], Failed> {
         },
         "client": {
             "enabled": true,
+            "network_interface": "eth0",
             "options": {
                 "driver.allowlist": "docker",
                 // These ask the metadata addresses of cloud providers, and for other HashiCorp products.
@@ -111,7 +113,9 @@ fn start_daemons(hosts: &Hosts, host: &Host) -> Result<[Running; 2], Failed> {
 
     let mut command = host.command("unshare");
     command.args(["--mount", "sh", "-c", START_WITHOUT_CGROUPS]).arg(file);
-    Ok([dockerd, Running::start(command)?])
+    let agent = Running::start(command)?;
+    agent.says("Nomad agent started")?;
+    Ok([dockerd, agent])
 }
 
 fn wait_until_ready(hosts: &Hosts) -> Result<(), Failed> {
