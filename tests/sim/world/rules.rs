@@ -232,7 +232,9 @@ impl World {
             // No replica was healthy when the step began, so a started one is as good as a healthy one.
             UpdateOrder::StartFirst if rolling && step.ignores_health => None,
             UpdateOrder::StartFirst => {
-                let limit = wanted.and_then(|target| loss.replicas_max(target));
+                let limits =
+                    wanted.into_iter().flat_map(|it| [loss.replicas_max(it), loss.room_in_outage(it)]);
+                let limit = limits.flatten().min();
                 self.start_first(loss, within(to, limit), within(from, limit))
             }
             UpdateOrder::StopFirst if rolling => stop_first(loss, update, within(to, loss.replicas_max(to)))
@@ -306,6 +308,18 @@ impl Loss<'_> {
             _ => None,
         })?;
         Some(per_node * u32::try_from(nodes.len()).ok()?)
+    }
+
+    /// Returns the number of replicas for which the nodes that are up have the memory, if others are down.
+    fn room_in_outage(&self, target: Target) -> Option<u32> {
+        let needed = self.cluster.runnables.get(&target.version.hash)?.container().reservation().memory.0;
+        let mut total = 0;
+        for (id, node) in self.cluster.nodes.iter().filter(|(id, _)| !self.down.contains(id)) {
+            let own = self.cluster.allocs_of(self.workload).filter(|it| it.node == *id && it.is_live());
+            let room = node.free().memory.0 + own.map(|it| it.resources.memory.0).sum::<u64>();
+            total += room.checked_div(needed)?;
+        }
+        u32::try_from(total).ok().filter(|_| !self.down.is_empty())
     }
 
     fn healthy(&self, of: impl Fn(&Alloc) -> bool) -> (usize, usize) {
