@@ -138,6 +138,10 @@ impl World {
         if drained.any(|(id, _)| cluster.mirrors.values().any(|mirror| mirror.pair.has(*id))) {
             protection.allow(Exception::Maintenance);
         }
+        // The next leader may still commit such a request.
+        if !self.machines().any(|machine| machine.daemon.as_ref().is_some_and(|it| it.leader.is_some())) {
+            protection.allow(Exception::Fault);
+        }
 
         let previous = std::mem::replace(&mut self.operator()?.protection, protection);
         let is_unmirrored = |loss: &&Loss| matches!(loss.obstacle, Obstacle::Mirror(_));
