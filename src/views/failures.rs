@@ -155,6 +155,9 @@ pub fn volume_hint(cluster: &Cluster, project: &ProjectName, unplaceable: &Unpla
         Some(NodeMismatch::Unready(NodeUnavailable::Down)) => Some(format!(
             "it runs again when {node} is back, which has the only copy of the volume. If its disk is lost: `mill remove {node}`, then {reset}"
         )),
+        Some(NodeMismatch::Volume { node: other, is_removed: false, .. }) => {
+            Some(format!("its volumes must be on one node; run `mill volume move {id} {other}`"))
+        }
         Some(_) => None,
     }
 }

@@ -130,6 +130,7 @@ impl<'a> PlacementRequest<'a> {
             .with_followers(nodes, &affinity::followers_in(cluster, self.workload))
             .with_rivals(rivals)
             .without(nodes, |node| affinity::excluded_follower(cluster, node, &followers))
+            .without(nodes, |node| volumes.volume_elsewhere(project, container, node))
             .without(nodes, |node| missing_owner(cluster, node, *self));
         let mut candidates = match volumes.missing_disks(project, container).count() {
             0 => candidates,

@@ -13,7 +13,7 @@ use mill_model::spec::{VolumeMount, VolumeUser};
 use mill_model::{
     ContainerSpec, NodeId, ProjectName, ProjectSpec, Resources, ServiceSpec, VolumeId, Workload, WorkloadName,
 };
-use mill_scheduler::{CandidateNodes, NodeView, Request, VolumeSite, excluded};
+use mill_scheduler::{CandidateNodes, NodeMismatch, NodeView, Request, VolumeSite, excluded};
 
 use super::{MirrorRoom, affinity};
 
@@ -66,7 +66,7 @@ impl<'a> VolumeSites<'a> {
         self.new_disks.get(&node).copied().unwrap_or_default()
     }
 
-    /// A persistent volume of a container that has its node already. All of them are on one node.
+    /// A persistent volume of a container that has its node already.
     pub(super) fn site(&self, workload: &Workload, container: &'a ContainerSpec) -> Option<VolumeSite<'a>> {
         let site = |mount: &'a VolumeMount| {
             let user = self.cluster.volume_rival(workload, mount).map(|alloc| &alloc.id);
@@ -77,6 +77,19 @@ impl<'a> VolumeSites<'a> {
             .persistent_volumes()
             .filter_map(site)
             .max_by_key(|site| (site.is_in_transfer, site.user.is_some()))
+    }
+
+    /// Returns a reason if one of a container's volumes is on another node. They come apart if a user replaces only some of a lost
+    /// node's volumes, and its disk returns with the others.
+    pub(super) fn volume_elsewhere(
+        &self,
+        project: &ProjectName,
+        container: &'a ContainerSpec,
+        node: NodeId,
+    ) -> Option<NodeMismatch> {
+        let mut sites = container.persistent_volumes().filter_map(|mount| self.free_site(project, mount));
+        let VolumeSite { volume, node_name, is_removed, .. } = sites.find(|site| site.node != node)?;
+        Some(NodeMismatch::Volume { volume: volume.clone(), node: node_name.clone(), is_removed })
     }
 
     /// A volume for which a whole project waits, while a lost cluster is restored.

@@ -253,3 +253,18 @@ fn service_waits_for_a_dependency_that_begins_to_share_its_volume_without_a_dead
     world.settle("shop/a");
     assert_eq!(world.outcome(id), Outcome::Succeeded);
 }
+
+#[test]
+fn service_whose_volumes_have_come_apart_waits_with_a_reason() {
+    let mut world = three_nodes();
+    deploy(&mut world, vec![mounting("a", &["data", "wal"], false)]);
+    let [data, wal]: [VolumeId; 2] = ["shop/data", "shop/wal"].map(|id| id.parse().unwrap());
+    world.apply(Command::RemoveNode(world.cluster.volumes[&data].node)).unwrap();
+    for (id, node) in [data, wal].into_iter().zip(world.cluster.nodes.clone().keys()) {
+        world.apply(Command::AdoptVolume { id, node: *node }).unwrap();
+    }
+
+    world.settle("shop/a");
+    let service = Workload { project: "shop".parse().unwrap(), name: "a".parse().unwrap() };
+    assert!(explain(&world.cluster, &world.down, &service).is_some());
+}
