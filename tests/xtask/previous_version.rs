@@ -15,7 +15,7 @@ const TESTED_LEVEL: u32 = 29;
 
 /// The same for the wire schema, as `git rev-parse --short=12 HEAD:protos/mill` prints it. With any other, CI runs
 /// the upgrade from the newest release.
-const TESTED_SCHEMA: &str = "28137fa833bc";
+const TESTED_SCHEMA: &str = "497bf5636f74";
 
 const SCHEMA: &str = "protos/mill";
 
