@@ -9,7 +9,7 @@ use mill_control::leader::standbys::can_take_over;
 use mill_control::leader::transfers::{VolumeGroup, ids_of, new_transfer};
 use mill_drivers_storage::volumes::{VolumeError, Volumes};
 use mill_drivers_system::error_chain;
-use mill_fsm::mirror::Mirror;
+use mill_fsm::mirror::{Mirror, MirrorPhase};
 use mill_fsm::presence::Presence;
 use mill_fsm::transfer::TransferKind;
 use mill_fsm::volume_kind::{Operation, Refusal};
@@ -172,7 +172,8 @@ fn check_mirror(view: &View<'_>, id: &VolumeId, mirror: &Mirror) -> Answer<Failo
     let refuse = |reason: String, hint: String| {
         Err(ApiError::new(Code::Conflict, format!("`{id}` can't fail over")).because(reason).hint(hint))
     };
-    if !is_away(cluster, &view.down, from) && mirror.primary_report.trouble.is_none() {
+    let is_troubled = mirror.primary_report.trouble.is_some() || mirror.pair.phase == MirrorPhase::Ahead;
+    if !is_away(cluster, &view.down, from) && !is_troubled {
         return refuse(
             format!("it is on {home}, which is up"),
             format!("`mill volume move {id}` loses no data"),
