@@ -149,6 +149,15 @@ pub struct NewCopy {
     /// True if its file system gets the small blocks and many inodes of a small volume. One that was enlarged still has them, and
     /// holds more files than a new one of its size.
     pub is_dense: bool,
+    /// True if it belongs on the device of a cloud volume. On the node's own disk, nothing would find it again.
+    pub is_cloud: bool,
+}
+
+impl NewCopy {
+    /// A copy on the node's own disk, where the volume has no data yet.
+    pub const fn new(stamp: Timestamp, size: Option<Bytes>) -> Self {
+        Self { stamp, size, replaces: None, is_dense: false, is_cloud: false }
+    }
 }
 
 /// The place at which a replica mounts an anonymous volume.

@@ -37,10 +37,6 @@ pub(crate) fn own_disk<'a>(context: &Context<'a>, id: &VolumeId) -> Option<&'a C
     context.cluster.disk(id).filter(|(volume, _)| volume.node == context.node).map(|(_, disk)| disk)
 }
 
-pub(crate) fn lacks_mount(context: &Context<'_>, id: &VolumeId) -> bool {
-    own_disk(context, id).is_some() && !context.disks.contains_key(id)
-}
-
 impl DiskMount {
     pub(crate) const fn new(context: &Context<'_>, id: VolumeId) -> Self {
         Self { id, step: Step::Idle(Duration::ZERO), disk: None, seen_at: context.uptime, reported: None }

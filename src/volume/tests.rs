@@ -258,7 +258,7 @@ fn failing_move_backs_off_warns_once_and_recovers_during_a_long_pass() {
 }
 
 #[test]
-fn cloud_volume_is_not_unmounted_on_old_state_nor_restored_without_its_mount() {
+fn cloud_volume_is_not_unmounted_on_old_state_and_is_restored_on_its_device() {
     let mut test =
         TestVolume::new(|cluster| cluster.volumes[&id()].disk = Some(disk(DiskPhase::Leaving(NodeId(2)))));
     assert_eq!(test.running[&Activity::Mount], Operation::CatchUp);
@@ -266,9 +266,9 @@ fn cloud_volume_is_not_unmounted_on_old_state_nor_restored_without_its_mount() {
     test.cluster.volumes[&id()].disk = Some(disk(DiskPhase::Mounted));
     test.cluster.transfers.insert(TRANSFER, transfer(TransferKind::Restore { backup: "f688".to_owned() }));
     assert_eq!(test.finish(&Activity::Mount, Ok(Reply::Done)), None);
-    let fail = TransferStep::Fail("node 1: the cloud volume of shop/data isn't mounted".to_owned());
-    assert_eq!(
-        test.finish(&Activity::Receive(TRANSFER), Ok(Reply::Done)),
-        Some(Operation::write(DataCommand::AdvanceTransfer(TRANSFER, fail)))
+    let restore = test.finish(&Activity::Receive(TRANSFER), Ok(Reply::Done));
+    assert!(
+        matches!(&restore, Some(Operation::Receive(_, TransferOperation::Restore { copy, .. })) if copy.is_cloud),
+        "{restore:?}"
     );
 }

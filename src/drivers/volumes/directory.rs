@@ -180,8 +180,7 @@ mod tests {
             let resolved = directory.display().to_string();
             let mount = NodeMount::new(&resolved, "/uploads", false);
             let mount = NodeMount { access: MountAccess::Granted { resolved }, ..mount };
-            let copy =
-                NewCopy { stamp: NEW, size: None, replaces: has_volume.then_some(OLD), is_dense: false };
+            let copy = NewCopy { replaces: has_volume.then_some(OLD), ..NewCopy::new(NEW, None) };
             fs::write(copies::stage(&point, copy).unwrap().join("new"), "new").unwrap();
             Self {
                 root,

@@ -232,7 +232,7 @@ impl Volumes for LocalVolumes {
     async fn stage(&self, id: &VolumeId, copy: NewCopy) -> Result<PathBuf, VolumeError> {
         let volume = self.volume(id);
         if let Some(size) = copy.size
-            && !volume.is_on_disk()
+            && !copy.is_cloud
             && !volume.off_thread(move |point| copies::is_incoming(point, Some(copy.stamp))).await?
         {
             self.make_room(size).await;
@@ -240,6 +240,9 @@ impl Volumes for LocalVolumes {
         let id = id.clone();
         let stage = async move {
             let turn = volume.turn.lock().await;
+            if copy.is_cloud && !volume.is_on_disk() {
+                return Err(VolumeError::NotMounted);
+            }
             let data = volume.off_thread(move |point| copies::stage(point, copy)).await?;
             let image = Image::at(&data);
             let Some(size) = copy.size.filter(|_| !volume.is_on_disk()) else { return Ok(data) };

@@ -270,12 +270,8 @@ async fn foreign_data_is_set_aside_and_never_used_or_removed() {
 
 /// Stages a copy with a file in it, which is to replace the data of [`STAMP`].
 async fn stage(disk: &Disk, mebibytes: u64) -> Option<Timestamp> {
-    let copy = NewCopy {
-        stamp: Timestamp(8),
-        size: Bytes(mebibytes << 20).nonzero(),
-        replaces: Some(STAMP),
-        is_dense: false,
-    };
+    let copy =
+        NewCopy { replaces: Some(STAMP), ..NewCopy::new(Timestamp(8), Bytes(mebibytes << 20).nonzero()) };
     fs::write(disk.volumes.stage(&disk.id, copy).await.unwrap().join("new"), "").unwrap();
     Some(copy.stamp)
 }
@@ -294,7 +290,7 @@ async fn copy_takes_the_place_of_a_volume_whether_the_old_data_is_removed_before
         disk.volumes.mount(&disk.id, stamp, None).await.unwrap();
         // Work that has an old state finds nothing, and takes nothing away.
         assert!(matches!(disk.volumes.open(&disk.id, STAMP).await, Err(VolumeError::NoData)));
-        let again = NewCopy { stamp: Timestamp(8), size: None, replaces: None, is_dense: false };
+        let again = NewCopy::new(Timestamp(8), None);
         assert!(matches!(disk.volumes.stage(&disk.id, again).await, Err(VolumeError::InPlace)));
         disk.volumes.discard(&disk.id, STAMP).await.unwrap();
         assert_eq!([disk.point.join("new").exists(), disk.point.join("old").exists()], [true, false]);
@@ -353,8 +349,7 @@ async fn replaced_data_survives_a_cancelled_revert_and_returns_with_the_next() {
         let kept = volumes.replaced().await.unwrap().remove(0);
         assert_eq!(kept.size, Bytes(old << 20).nonzero());
 
-        let revert =
-            NewCopy { stamp: Timestamp(9), size: kept.size, replaces: Some(imported), is_dense: false };
+        let revert = NewCopy { replaces: Some(imported), ..NewCopy::new(Timestamp(9), kept.size) };
         volumes.stage_replaced(&kept, revert).await.unwrap();
         assert!(matches!(volumes.remove_replaced(&kept).await, Err(VolumeError::Reverting)));
         volumes.keep_replaced(id, Some(revert.stamp), Timestamp(101)).await.unwrap();
@@ -377,7 +372,7 @@ async fn volume_above_half_of_its_disk_gives_its_free_space_to_its_copy() {
     let size = Some(Bytes(160 << 20));
     disk.mount(160).await;
     disk.write("file", 20 << 20).unwrap();
-    let copy = |stamp| NewCopy { stamp: Timestamp(stamp), size, replaces: Some(STAMP), is_dense: false };
+    let copy = |stamp| NewCopy { replaces: Some(STAMP), ..NewCopy::new(Timestamp(stamp), size) };
     for stamp in [8, 9] {
         disk.volumes.check_room_for_copy(&disk.id, size, Bytes(1)).await.unwrap();
         let staged = disk.volumes.stage(&disk.id, copy(stamp)).await.unwrap();
@@ -407,7 +402,7 @@ async fn dense_copy_has_the_room_of_a_small_volume_that_was_enlarged() {
     let enlarged = room(&volumes.mount(&id, STAMP, size).await.unwrap().path);
     let mut copies = vec![];
     for is_dense in [false, true] {
-        let copy = NewCopy { stamp: Timestamp(8), size, replaces: Some(STAMP), is_dense };
+        let copy = NewCopy { replaces: Some(STAMP), is_dense, ..NewCopy::new(Timestamp(8), size) };
         let [files, blocks] = room(&volumes.stage(&id, copy).await.unwrap());
         // A new one may have `lost+found` or not.
         copies.push(files + 1 >= enlarged[0] && blocks >= enlarged[1]);

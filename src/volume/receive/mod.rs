@@ -22,7 +22,6 @@ pub(crate) use install::Installation;
 use moves::Move;
 
 use crate::context::Context;
-use crate::disk::lacks_mount;
 use crate::operation::{ErrorKind, Operation, OperationError, Reply, StorageOperation, TransferOperation};
 use crate::runner::{Next, Procedure, Recovery};
 
@@ -68,6 +67,7 @@ pub fn new_copy(cluster: &Cluster, transfer: &Transfer, id: &VolumeId) -> NewCop
         size: transfer.volumes.get(&id.name).copied().flatten(),
         replaces: present.map(Volume::stamp),
         is_dense: false,
+        is_cloud: present.is_some_and(Volume::is_cloud),
     }
 }
 
@@ -113,12 +113,6 @@ impl Procedure for Receiver {
             Step::Begin | Step::FindBackups => return self.begin(context, transfer),
             Step::Move(state) => state.next(context, transfer, copies),
             Step::Read(remaining) => match remaining.front().cloned() {
-                // The copy would go to the node's own disk.
-                Some((volume, _)) if transfer.makes_copies() && lacks_mount(context, &volume) => {
-                    return Err(OperationError::failed(format_args!(
-                        "the cloud volume of {volume} isn't mounted"
-                    )));
-                }
                 Some((volume, backup)) => copies.read(context, transfer, volume, backup),
                 None => {
                     let bytes = copies.bytes;

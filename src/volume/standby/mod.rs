@@ -20,7 +20,7 @@ fn target_of(cluster: &Cluster, id: &VolumeId) -> Option<StandbyTarget> {
     let volume = cluster.volumes.get(id)?;
     let standby = volume.standby.as_ref()?;
     Some(StandbyTarget {
-        copy: NewCopy { stamp: standby.stamp, size: volume.size, replaces: None, is_dense: false },
+        copy: NewCopy::new(standby.stamp, volume.size),
         committed: standby.synced.map(|synced| synced.serial),
     })
 }

@@ -91,7 +91,10 @@ impl World {
         }
         let content = Content::Written(self.number());
         let content = *self.volumes.uploads.entry(copy.stamp).or_insert(content);
-        if !self.files(&id).is_some_and(|files| files.stage(copy) && files.fill(copy.stamp, content)) {
+        if !self
+            .files_for(&id, copy)
+            .is_some_and(|files| files.stage(copy) && files.fill(copy.stamp, content))
+        {
             return Ok(());
         }
         self.propose(

@@ -9,6 +9,7 @@ use mill_fsm::Cluster;
 use mill_fsm::transfer::{TransferKind, TransferState};
 use mill_fsm::volume::Volume;
 use mill_model::spec::VolumeMount;
+use mill_model::volume::NewCopy;
 use mill_model::{NodeId, Timestamp, VolumeId};
 
 use super::machine::Machine;
@@ -81,6 +82,12 @@ impl World {
             Some(mount) => self.volumes.cloud.through(mount.device.as_ref()?).map(|volume| &mut volume.files),
             None => Some(self.here.volumes.entry(id.clone()).or_default()),
         }
+    }
+
+    /// Returns the files among which a new copy is made. `None` if that takes a device that this machine doesn't have.
+    pub(crate) fn files_for(&mut self, id: &VolumeId, copy: NewCopy) -> Option<&mut VolumeFiles> {
+        let lacks_device = copy.is_cloud && !self.here.disk_mounts.contains_key(id);
+        self.files(id).filter(|_| !lacks_device)
     }
 
     /// Returns true if the volumes of an alloc are ready, as its actor checks before a start.

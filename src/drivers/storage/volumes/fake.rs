@@ -332,6 +332,9 @@ impl Volumes for FakeVolumes {
     }
 
     async fn stage(&self, id: &VolumeId, copy: NewCopy) -> Result<PathBuf, VolumeError> {
+        if copy.is_cloud && !self.disks().contains_key(id) {
+            return Err(VolumeError::NotMounted);
+        }
         self.directory(id, Some(copy.stamp), copy.size)
     }
 

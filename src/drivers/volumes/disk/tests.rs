@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 use std::sync::Arc;
 
-use mill_drivers_storage::volumes::Volumes as _;
+use mill_drivers_storage::volumes::{NewCopy, Volumes as _};
 use mill_model::{Timestamp, VolumeId};
 
 use super::*;
@@ -108,4 +108,22 @@ async fn file_system_follows_its_device_when_that_grows_or_goes() {
     assert!(matches!(node.mount_disk(&id(), grown).await, Err(VolumeError::DeviceGone)));
     assert!(matches!(node.mount_disk(&id(), scene.disk.clone()).await, Err(VolumeError::NoDevice { .. })));
     assert!(matches!(node.open(&id(), STAMP).await, Err(VolumeError::NotMounted)));
+}
+
+#[tokio::test]
+async fn copy_of_a_cloud_volume_is_made_on_its_device_or_not_at_all() {
+    let scene = Scene::new();
+    let node = scene.node("first");
+    let copy = NewCopy {
+        replaces: Some(STAMP),
+        is_cloud: true,
+        ..NewCopy::new(Timestamp(8), Some(Bytes(16 << 20)))
+    };
+    assert!(matches!(node.stage(&id(), copy).await, Err(VolumeError::NotMounted)));
+    assert!(!scene.dir.path().join("first/shop").exists());
+
+    node.mount_disk(&id(), scene.disk.clone()).await.unwrap();
+    fs::write(node.stage(&id(), copy).await.unwrap().join("file"), "new").unwrap();
+    let mounted = node.mount_on_disk(&id(), Some(copy.stamp)).await.unwrap();
+    assert_eq!(fs::read_to_string(mounted.path.join("file")).unwrap(), "new");
 }

@@ -198,12 +198,7 @@ impl LocalVolumes {
         let find = move |point: &Path| {
             let image = Image::at(&copies::beside(point, "incoming", Some(stamp)).join("data"));
             let size = image.status().and_then(|status| status.size);
-            Ok(copies::is_incoming(point, Some(stamp))?.then_some(NewCopy {
-                stamp,
-                size,
-                replaces: None,
-                is_dense: false,
-            }))
+            Ok(copies::is_incoming(point, Some(stamp))?.then_some(NewCopy::new(stamp, size)))
         };
         let Some(copy) = volume.off_thread(find).await? else { return Ok(()) };
 

@@ -19,7 +19,7 @@ impl Disk {
     }
 
     pub(super) async fn rows_after_revert(&self, source: &ReplacedCopy) -> Vec<u8> {
-        let copy = NewCopy { stamp: Timestamp(30), size: source.size, replaces: None, is_dense: false };
+        let copy = NewCopy::new(Timestamp(30), source.size);
         self.volumes.stage_replaced(source, copy).await.unwrap();
         let mounted = self.volumes.mount(&self.id, Some(copy.stamp), source.size).await.unwrap();
         fs::read(mounted.path.join("rows")).unwrap()
@@ -123,7 +123,7 @@ async fn reverted_image_gets_its_whole_size_from_its_successor_or_is_refused() {
     let disk = Disk::new();
     disk.delete_with_rows(160, 1).await;
     let source = disk.copies().await.remove(0);
-    let copy = NewCopy { stamp: Timestamp(30), size: source.size, replaces: Some(STAMP), is_dense: false };
+    let copy = NewCopy { replaces: Some(STAMP), ..NewCopy::new(Timestamp(30), source.size) };
 
     let other = disk.dir.path().join("other");
     fs::write(&other, vec![1; 160 << 20]).unwrap();

@@ -10,7 +10,7 @@ const STANDBY: Timestamp = Timestamp(9);
 impl Disk {
     async fn standby(&self, mebibytes: u64, committed: Option<u64>) -> StandbyCopy {
         let size = Bytes(mebibytes << 20).nonzero();
-        let copy = NewCopy { stamp: STANDBY, size, replaces: None, is_dense: false };
+        let copy = NewCopy::new(STANDBY, size);
         self.volumes.open_standby(&self.id, copy, committed).await.unwrap()
     }
 

@@ -72,7 +72,7 @@ impl World {
         sender: NodeId,
         copy: NewCopy,
     ) -> SimResult<Progress> {
-        if self.fails_by_chance() || !self.files(&volume).is_some_and(|files| files.stage(copy)) {
+        if self.fails_by_chance() || !self.files_for(&volume, copy).is_some_and(|files| files.stage(copy)) {
             return Ok(Progress::failed(ErrorKind::Failed, "the copy can't be created"));
         }
         let Some(life) = self.life_of(sender) else {
@@ -152,7 +152,7 @@ impl World {
         let read = self.read_slowly(running, saved.into_iter().copied().collect());
         let content = read.as_ref().ok().and_then(|read| read.first().copied()).unwrap_or(Content::Torn);
         if !self
-            .files(id)
+            .files_for(id, copy)
             .is_some_and(|files| (!is_first || files.stage(copy)) && files.fill(copy.stamp, content))
         {
             return Progress::failed(ErrorKind::Failed, "the copy can't be written");
