@@ -259,12 +259,21 @@ impl Cluster {
 
     /// Notes the unreachable nodes of a forced recovery in the mirrors whose secondary may have taken over, or lost its primary.
     pub fn note_absences_in_recovery(&mut self, is_absent: &dyn Fn(NodeId) -> bool) {
+        if self.level < MIRROR_CHANGES {
+            return;
+        }
         for (id, mut mirror) in self.mirrors.clone() {
-            if self.level >= MIRROR_CHANGES && mirror.pair.phase.involves_secondary() {
-                let nodes = [mirror.pair.primary].into_iter().chain(mirror.pair.secondary);
-                mirror.absent_in_recovery.extend(nodes.filter(|node| is_absent(*node)));
-                self.mirrors.insert(id, mirror);
+            let nodes = [mirror.pair.primary].into_iter().chain(mirror.pair.secondary);
+            let absent: BTreeSet<NodeId> = nodes.filter(|node| is_absent(*node)).collect();
+            if !mirror.pair.phase.involves_secondary() {
+                if absent.len() < 2 {
+                    continue;
+                }
+                // The two may have synced and switched in the lost part of the log.
+                mirror.pair = mirror.pair.disconnected();
             }
+            mirror.absent_in_recovery.extend(absent);
+            self.mirrors.insert(id, mirror);
         }
     }
 

@@ -103,9 +103,15 @@ impl Pair {
         }
     }
 
+    /// Returns an agreement under which the nodes connect only after the primary has begun a new epoch.
+    #[must_use]
+    pub(crate) const fn disconnected(self) -> Self {
+        Self { epoch: self.epoch.next(), phase: MirrorPhase::Left, ..self }
+    }
+
     /// Returns the agreement after a person has given up the secondary's copy.
     #[must_use]
     pub(crate) const fn without_secondary(self) -> Self {
-        Self { epoch: self.epoch.next(), secondary: None, phase: MirrorPhase::Left, ..self }
+        Self { secondary: None, ..self.disconnected() }
     }
 }

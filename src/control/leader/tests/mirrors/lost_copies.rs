@@ -67,3 +67,17 @@ fn copy_of_a_node_that_missed_a_forced_recovery_is_set_aside() {
         assert_eq!(leftovers(&world), [(absent, LeftoverKind::Diverged); 2]);
     }
 }
+
+#[test]
+fn outdated_copy_is_set_aside_only_if_it_may_have_taken_over_unseen() {
+    for (absent, expected) in [(&[2][..], 0), (&[1, 2], 2)] {
+        let mut world = in_sync();
+        step(&mut world, 1, MirrorStep::ContinueAlone);
+        world.cluster.note_absences_in_recovery(&|node| absent.contains(&node.0));
+        let may_connect = world.apply(request(&world, 2, MirrorStep::Ready)).is_ok();
+        assert_eq!(may_connect, expected == 0);
+
+        step(&mut world, 1, MirrorStep::ContinueAlone);
+        assert_eq!(leftovers(&world), vec![(2, LeftoverKind::Diverged); expected]);
+    }
+}
