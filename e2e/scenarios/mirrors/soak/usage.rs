@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use super::super::RECOVERS_WITHIN;
+use super::super::{RECOVERS_WITHIN, say};
 use crate::harness::failed::expect;
 use crate::harness::guest::Guest;
 use crate::harness::{Context as _, Failed, PollResult, until};
@@ -38,6 +38,8 @@ const OF_MACHINES: [Figure; 4] = [
     ),
 ];
 
+const DEVICES: &str = "losetup --list; dmsetup table; cat /proc/drbd; find /var/lib/mill/volumes -maxdepth 3";
+
 /// Leaves out the two copies of the volume, which grows on purpose.
 const VOLUME_DISKS: &str = "MiB beside the volume";
 
@@ -52,6 +54,8 @@ impl Usage {
             })?;
             let pids = guest.shell("pgrep -f '/mill[^ /]* (daemon|plane)( |$)' | xargs")?;
             expect(pids.split_whitespace().count() == 2, "a daemon and a data plane run", &pids)?;
+            // The scenario's log then shows which device has stayed.
+            say(&format!("    on {}:\n{}", guest.name(), guest.shell(DEVICES)?))?;
             for (name, command, _) in OF_PROCESSES.iter().chain(&OF_MACHINES) {
                 let figure = guest.shell(&format!("PIDS='{}'; {command}", pids.trim()))?;
                 *sums.entry(*name).or_default() += figure.trim().parse::<u64>().or_fail(&figure)?;
