@@ -109,7 +109,8 @@ impl Dispatch {
             let args = session::Args {
                 node,
                 term: self.args.term,
-                cluster: self.args.published.cluster.subscribe(),
+                here: self.args.agents.here,
+                published: self.args.published.clone(),
                 raft: self.args.raft.clone(),
                 agent: self.agent(ctx, node),
                 fetches: self.args.fetches.clone(),

@@ -13,7 +13,7 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use mill_control::dispatch::{Ack, Batch, Inventory, NodeEvent, Order};
 use mill_control::leader::session::{Session, SessionRound};
 use mill_control::prefetch::{PrefetchPlan, PrefetchReport};
-use mill_fsm::{Cluster, Command};
+use mill_fsm::Command;
 use mill_model::{AllocId, NodeId, Term};
 use serde_json::json;
 use strum::IntoStaticStr;
@@ -22,7 +22,7 @@ use tracing::debug;
 
 use super::{PrefetchPlans, raft};
 use crate::kit::{Actor, ActorContext, Address, AskError, Crash, TaskHandle, TaskPanicked};
-use crate::raft::ProposeError;
+use crate::raft::{ProposeError, PublishedState};
 use crate::recipient::Recipient;
 use crate::remote_agent::{AgentError, AgentHandle};
 
@@ -55,7 +55,9 @@ pub(super) enum Msg {
 pub(super) struct Args {
     pub(super) node: NodeId,
     pub(super) term: Term,
-    pub(super) cluster: watch::Receiver<Arc<Cluster>>,
+    /// The leader's own node.
+    pub(super) here: NodeId,
+    pub(super) published: PublishedState,
     pub(super) raft: Address<raft::Msg>,
     pub(super) agent: AgentHandle,
     pub(super) fetches: watch::Receiver<PrefetchPlans>,
@@ -109,7 +111,9 @@ impl Actor for NodeSession {
         args.fetched.tell((args.node, PrefetchReport::new()))?;
         debug!(node = %args.node, held = inventory.allocs.len(), "session open");
         let session = Session::open(args.node, args.term, &inventory);
-        ctx.watch(args.cluster.clone(), || Msg::Changed);
+        ctx.watch(args.published.cluster.subscribe(), || Msg::Changed);
+        ctx.watch(args.published.silent_runtimes.subscribe(), || Msg::Changed);
+        ctx.watch(args.published.is_runtime_silent.subscribe(), || Msg::Changed);
         ctx.watch(args.fetches.clone(), || Msg::Changed);
         let _open = OpenSession::show(&args);
         let (ordering, writing) = (None, vec![]);
@@ -159,10 +163,12 @@ async fn open(ctx: &ActorContext<NodeSession>, args: &Args) -> Result<(Inventory
 
 impl NodeSession {
     fn send_orders(&mut self, ctx: &ActorContext<Self>) {
-        let cluster = Arc::clone(&self.args.cluster.borrow());
+        let cluster = Arc::clone(&self.args.published.cluster.borrow());
         let wanted = Arc::clone(&self.args.fetches.borrow());
         let none = PrefetchPlan::new();
         let fetches = wanted.get(&self.args.node).unwrap_or(&none);
+        let silent = self.args.published.nodes_without_runtime(self.args.here);
+        self.session.set_runtime_silent(silent.contains(&self.args.node));
         let SessionRound { orders, command } = self.session.next_round(&cluster, fetches);
         if let Some(command) = command {
             self.write(ctx, None, command);

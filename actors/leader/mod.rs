@@ -256,9 +256,7 @@ impl Leader {
         let is_open = |node: &NodeId| open.contains(node);
         self.without_session
             .update(cluster.nodes.keys().copied().filter(|node| runs(node) && !is_open(node)));
-        let published = &self.args.published;
-        let mut silent = BTreeSet::clone(&published.silent_runtimes.borrow());
-        silent.extend(published.is_runtime_silent.borrow().then_some(self.args.agents.here));
+        let silent = self.args.published.nodes_without_runtime(self.args.agents.here);
         self.without_runtime.update(silent.into_iter().filter(runs));
     }
 

@@ -221,6 +221,13 @@ impl PublishedState {
         self.index.load(std::sync::atomic::Ordering::Acquire)
     }
 
+    /// Returns the nodes whose container runtime doesn't answer. `here` is this node.
+    pub fn nodes_without_runtime(&self, here: NodeId) -> BTreeSet<NodeId> {
+        let mut silent = BTreeSet::clone(&self.silent_runtimes.borrow());
+        silent.extend(self.is_runtime_silent.borrow().then_some(here));
+        silent
+    }
+
     /// Extends a timeout between nodes, to allow for the current packet loss and load.
     pub fn extend_timeout(&self, timeout: Duration) -> Duration {
         timeout * *self.congestion_factor.borrow()

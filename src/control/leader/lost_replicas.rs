@@ -39,7 +39,8 @@ impl LostReplicas {
     ) {
         let cluster = facts.cluster;
         let known = std::mem::take(&mut self.since);
-        for alloc in (facts.down | without_session).iter().flat_map(|node| cluster.allocs_on(*node)) {
+        let nodes = &(facts.down | without_session) | &replaceable_without_runtime(facts);
+        for alloc in nodes.iter().flat_map(|node| cluster.allocs_on(*node)) {
             let status = match alloc.status.phase {
                 Phase::Lost if is_given_up_when_lost(cluster, alloc) => {
                     let key = (alloc.id.clone(), alloc.status.revision);
@@ -60,6 +61,14 @@ impl LostReplicas {
             decision.commands.push(Command::ReportAllocs { node: alloc.node, statuses: vec![status] });
         }
     }
+}
+
+/// Returns the nodes that can neither see the end of a lease's holder nor start it again, if another node can.
+fn replaceable_without_runtime(facts: &LeaderInput<'_>) -> DownNodes {
+    let has_trouble =
+        |node| [facts.down, facts.unreached, facts.without_runtime].iter().any(|nodes| nodes.contains(node));
+    let has_other = facts.cluster.nodes.iter().any(|(id, node)| node.takes_work() && !has_trouble(id));
+    if has_other { facts.without_runtime.clone() } else { DownNodes::new() }
 }
 
 /// Returns true if the leader ends a stop-first replica that stays lost.

@@ -15,6 +15,7 @@ use mill_model::{AllocId, AllocStatus, NodeId, Phase, Term};
 
 use super::dependencies;
 use crate::dispatch::{Ack, Batch, Inventory, Order, Outcome, Refusal};
+use crate::leases::holds_lease;
 use crate::prefetch::PrefetchPlan;
 use crate::services::{fill_container, fill_health};
 
@@ -40,6 +41,8 @@ pub struct Session {
     is_ordering: bool,
     /// True once the node knows that it has all orders of the state as it was at the beginning.
     is_caught_up: bool,
+    /// True while the node's container runtime doesn't answer.
+    is_runtime_silent: bool,
 }
 
 /// An alloc that the node has, or was told to have.
@@ -99,7 +102,13 @@ impl Session {
             without_dependencies: BTreeSet::new(),
             is_ordering: false,
             is_caught_up: false,
+            is_runtime_silent: false,
         }
+    }
+
+    /// Without its runtime, a node doesn't know whether a lease's holder still runs. It then isn't asked to report one that is lost.
+    pub const fn set_runtime_silent(&mut self, is_silent: bool) {
+        self.is_runtime_silent = is_silent;
     }
 
     /// Begins the next round of orders, unless one is under way: what changes meanwhile is looked at when that is
@@ -142,7 +151,7 @@ impl Session {
         let mut never_begun = vec![];
         let inventory = std::mem::take(&mut self.inventory);
         for alloc in cluster.allocs_on(self.node).filter(|alloc| alloc.is_live()) {
-            let is_newly_lost = self.is_newly_lost(alloc);
+            let is_newly_lost = self.is_newly_lost(cluster, alloc);
             if is_newly_lost || inventory.get(&alloc.id).is_some_and(|said| is_behind(said, &alloc.status)) {
                 dispatch.orders.extend(self.remind(cluster, alloc));
             }
@@ -187,10 +196,11 @@ impl Session {
 
     /// Returns true once for an alloc that counts as lost although its node has it. A leader that was cut off commits its entry
     /// about that only when the node is back, perhaps after the inventory.
-    fn is_newly_lost(&mut self, alloc: &Alloc) -> bool {
+    fn is_newly_lost(&mut self, cluster: &Cluster, alloc: &Alloc) -> bool {
         let revision = alloc.status.revision;
         alloc.status.phase == Phase::Lost
             && self.held.contains_key(&alloc.id)
+            && !(self.is_runtime_silent && holds_lease(cluster, alloc))
             && self.lost.insert(alloc.id.clone(), revision) != Some(revision)
     }
 

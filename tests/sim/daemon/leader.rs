@@ -26,6 +26,8 @@ pub(crate) struct Leader {
     timer: u64,
     pub(crate) fetching: PrefetchTracker,
     lost_replicas: LostReplicas,
+    /// The nodes whose runtime was silent at the last decision. A change wakes their sessions.
+    silent_runtimes: DownNodes,
 }
 
 impl World {
@@ -41,6 +43,7 @@ impl World {
             timer: 0,
             fetching: PrefetchTracker::default(),
             lost_replicas: LostReplicas::default(),
+            silent_runtimes: DownNodes::new(),
         });
         daemon.post_change(MailboxId::Leader);
         daemon.talks.clear();
@@ -220,7 +223,7 @@ impl World {
     }
 
     /// Machines whose container runtime has been silent for so long.
-    fn without_runtime(&self, time: Duration) -> DownNodes {
+    pub(super) fn without_runtime(&self, time: Duration) -> DownNodes {
         let silent = self.machines().filter(|machine| machine.runtime.is_silent_for(time, self.now));
         silent.map(|machine| machine.id).collect()
     }
@@ -230,7 +233,8 @@ impl World {
         let timings = std::sync::Arc::clone(&self.timings);
         let (down, without_session) = (self.given_up(), self.unreached());
         let outages = self.probe_machines(&down);
-        let unreached = &without_session | &self.without_runtime(timings.runtime_silence);
+        let silent_runtimes = self.without_runtime(timings.runtime_silence);
+        let unreached = &without_session | &silent_runtimes;
         let mut without_runtime =
             self.without_runtime(timings.runtime_silence + timings.runtime_given_up_after);
         without_runtime.extend(down.iter().filter(|node| self.is_unsupervised_for_long(**node)));
@@ -283,7 +287,8 @@ impl World {
             if leader.writing > 0 {
                 leader.turn.proposed();
             }
-            if leader.fetching.asked != fetches {
+            if leader.fetching.asked != fetches || leader.silent_runtimes != silent_runtimes {
+                leader.silent_runtimes = silent_runtimes;
                 leader.fetching.asked = fetches;
                 let nodes: BTreeSet<NodeId> = daemon.talks.keys().copied().chain([here]).collect();
                 nodes.into_iter().for_each(|node| daemon.post_change(MailboxId::Session(node)));

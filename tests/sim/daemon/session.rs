@@ -157,9 +157,11 @@ impl World {
 
     fn speak(&mut self, node: NodeId) -> SimResult {
         let agreed = self.agreed()?;
+        let is_silent = self.without_runtime(self.timings.runtime_silence).contains(&node);
         let daemon = self.daemon()?;
         let Some(talk) = daemon.talks.get_mut(&node) else { return Ok(()) };
         let Some(session) = &mut talk.session else { return Ok(()) };
+        session.set_runtime_silent(is_silent);
         let fetches = daemon.leader.as_ref().and_then(|leader| leader.fetching.asked.get(&node));
         let fetches = fetches.cloned().unwrap_or_default();
         let SessionRound { orders, command } = session.next_round(&agreed, &fetches);

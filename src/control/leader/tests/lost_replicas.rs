@@ -3,13 +3,16 @@
 use mill_model::availability::Availability;
 use mill_model::spec::{AnonymousVolume, UpdateOrder};
 use mill_model::template::{Part, Template};
-use mill_model::{AllocId, ProjectSpec};
+use mill_model::{AllocId, ProjectSpec, Term};
 
 use super::super::availability::{Layout, Obstacle};
+use super::super::session::Session;
 use super::sidecars::{owner, sidecar};
 use super::volumes::{mounting, three_nodes};
 use super::*;
+use crate::dispatch::Inventory;
 use crate::leases::{assign, may_renew};
+use crate::prefetch::PrefetchPlan;
 
 /// Longer than the time that passes while the world settles.
 const MOMENT: Duration = Duration::from_secs(1);
@@ -101,6 +104,33 @@ fn holder_of_a_lease_is_replaced_if_only_the_leader_cannot_reach_it() {
     world.unreached.insert(node);
     assert_eq!(healthy_after(&mut world, grace()), 1);
     assert_ne!(world.healthy("shop/web"), [first]);
+}
+
+#[test]
+fn holder_of_a_lease_leaves_a_node_without_a_runtime_if_another_has_one() {
+    for has_other in [true, false] {
+        let (mut world, first, node) = deployed(1, high);
+        world.without_runtime =
+            world.cluster.nodes.keys().copied().filter(|it| *it == node || !has_other).collect();
+        world.unreached = world.without_runtime.clone();
+        assert_eq!(healthy_after(&mut world, grace()), 1);
+        assert_eq!(world.healthy("shop/web") != [first], has_other);
+    }
+}
+
+#[test]
+fn node_is_asked_to_report_a_lost_holder_only_when_its_runtime_is_back() {
+    let (mut world, _, node) = deployed(1, high);
+    let mut session = Session::open(node, Term(1), &Inventory::default());
+    let mut orders = |world: &World, is_silent| {
+        session.set_runtime_silent(is_silent);
+        session.next(&world.cluster, &PrefetchPlan::new()).orders.len()
+    };
+    assert_eq!(orders(&world, false), 1);
+
+    world.without_runtime.insert(node);
+    world.decide();
+    assert_eq!([orders(&world, true), orders(&world, false)], [0, 1]);
 }
 
 #[test]

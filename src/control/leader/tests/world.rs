@@ -195,7 +195,8 @@ impl World {
             timings: &timings,
         };
         let mut decision = decide(&facts, &mut draw);
-        self.lost_replicas.advance(&facts, &self.unreached, self.now.since(Timestamp(0)), &mut decision);
+        let without_session = &self.unreached - &self.without_runtime;
+        self.lost_replicas.advance(&facts, &without_session, self.now.since(Timestamp(0)), &mut decision);
         self.random = random;
         decision
     }
