@@ -33,12 +33,13 @@ const OF_MACHINES: [Figure; 4] = [
     ("mounts", "wc -l </proc/mounts", 3),
     (
         "block devices",
-        "(losetup --list --noheadings; dmsetup table | grep :; grep cs: /proc/drbd) | wc -l",
+        "(losetup --list --noheadings; dmsetup table | grep :; grep -s cs: /proc/drbd) | wc -l",
         0,
     ),
 ];
 
-const DEVICES: &str = "losetup --list; dmsetup table; cat /proc/drbd; find /var/lib/mill/volumes -maxdepth 3";
+const DEVICES: &str =
+    "losetup --list; dmsetup table; grep -s cs: /proc/drbd; find /var/lib/mill/volumes -maxdepth 3";
 
 /// Leaves out the two copies of the volume, which grows on purpose.
 const VOLUME_DISKS: &str = "MiB beside the volume";
