@@ -8,7 +8,7 @@ use mill_control::members;
 use mill_control::prefetch::PrefetchTracker;
 use mill_fsm::{Admission, Command};
 use mill_model::node::{NodeFacts, NodeOffer};
-use mill_model::{AllocId, Millicores, Networks, NodeId, NodeName, Phase, Resources, Roles, Term};
+use mill_model::{AllocId, Millicores, Networks, NodeId, NodeName, Phase, Resources, Roles, Term, Timestamp};
 
 use super::raft::Proposer;
 use super::{Due, MailboxId, SimMessage};
@@ -19,6 +19,7 @@ use crate::world::{START, SimResult, World, broken};
 #[derive(Debug)]
 pub(crate) struct Leader {
     pub(crate) term: Term,
+    pub(crate) elected_at: Timestamp,
     /// Proposals without an answer, and whether any was applied.
     writing: usize,
     applied: bool,
@@ -33,10 +34,12 @@ pub(crate) struct Leader {
 impl World {
     /// The log says that this node leads.
     pub(super) fn begin_reign(&mut self, term: Term) -> SimResult {
+        let elected_at = self.now;
         let daemon = self.daemon()?;
         let known = daemon.raft.cluster.is_bootstrapped();
         daemon.leader = Some(Leader {
             term,
+            elected_at,
             writing: 0,
             applied: false,
             turn: DecisionTurn::default(),

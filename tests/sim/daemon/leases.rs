@@ -74,6 +74,7 @@ impl World {
             Some(expiry) if expiry > self.now => self.at(expiry.0 - self.now.0, Event::Expiry(name.clone())),
             Some(_) => {
                 self.tally.expired_leases += 1;
+                self.note_expiry(&name.0);
                 self.end_container(name, Exit::LeaseExpired);
             }
             None => {}

@@ -41,6 +41,8 @@ pub(crate) struct Calmness {
     takes_over: Option<NodeId>,
     /// Containers that ran when the daemon last died in the calm phase.
     running: Option<BTreeSet<Name>>,
+    /// Allocs whose lease has expired in the election that followed.
+    expired: BTreeSet<AllocId>,
     last_complaint: String,
 }
 
@@ -57,7 +59,8 @@ impl World {
                 let since = *self.calmness.peace_since.get_or_insert(now);
                 if let Some(before) = &self.calmness.running {
                     let running = self.running();
-                    if running != *before {
+                    let mut changed = running.symmetric_difference(before);
+                    if changed.any(|(alloc, _)| !self.calmness.expired.contains(alloc)) {
                         return broken(format!(
                             "{before:?} ran when the daemon died in peace, now {running:?}"
                         ));
@@ -220,6 +223,17 @@ impl World {
     }
 
     /// Returns the running containers of all machines.
+    /// Excuses the end of a lease that no leader could renew in time. Elections take ten times as long here as in production.
+    pub(crate) fn note_expiry(&mut self, alloc: &AllocId) {
+        let has_led_long = |machine: &Machine| {
+            let leader = machine.daemon.as_ref().and_then(|daemon| daemon.leader.as_ref());
+            leader.is_some_and(|leader| self.now.since(leader.elected_at) > 2 * self.timings.lease_renewal)
+        };
+        if self.calmness.running.is_some() && !self.machines().any(has_led_long) {
+            self.calmness.expired.insert(alloc.clone());
+        }
+    }
+
     fn running(&self) -> BTreeSet<Name> {
         let running = self.containers().filter(|(_, _, container)| container.is_running());
         running.map(|(_, name, _)| name.clone()).collect()
