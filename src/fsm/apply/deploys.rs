@@ -140,6 +140,7 @@ impl Cluster {
             self.keep_rolled_back_images(&deploy);
         } else {
             self.return_stranded_routes(&deploy);
+            self.return_stranded_names(&deploy);
         }
         self.remember(&deploy, outcome);
         self.end_renewals(&deploy);

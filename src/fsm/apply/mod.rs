@@ -33,6 +33,7 @@ mod secrets;
 mod spawns;
 mod standbys;
 mod steps;
+mod stranded_names;
 mod stranded_routes;
 mod timeline;
 mod transfers;

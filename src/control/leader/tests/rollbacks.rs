@@ -290,3 +290,22 @@ fn project_that_is_down_remembers_the_database_of_a_failed_deploy() {
     }
     assert_eq!(world.cluster.last_spec(&"shop".parse().unwrap()).as_ref(), Some(&*shop("d2", "w1")));
 }
+
+#[test]
+fn renamed_database_keeps_its_old_name_until_a_deploy_succeeds() {
+    let shop = |db: &str, web| {
+        let services =
+            vec![ServiceSpec { name: db.parse().unwrap(), ..database("d1") }, service("web", web, 1, &[db])];
+        project("shop", services, vec![])
+    };
+    let mut world = World::new();
+    world.fails.push(("broken", CRASH));
+    world.begin(&shop("db", "w1"), DeployKind::Deploy);
+    world.settle("shop/web");
+    for (web, aliases) in [("broken", &["db"][..]), ("broken", &["db"]), ("w2", &[])] {
+        world.begin(&shop("postgres", web), DeployKind::Deploy);
+        world.settle("shop/web");
+        let spec = world.cluster.projects.values().next().unwrap().spec();
+        assert_eq!(spec.service(&"postgres".parse().unwrap()).unwrap().aliases, aliases, "{web}");
+    }
+}
