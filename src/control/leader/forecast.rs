@@ -64,6 +64,9 @@ pub fn forecast<'a>(
             .with_rivals(rivals.unwrap_or_default())
             .with_room(&nodes, volumes.mirror_room().on_primary(&workload));
         let mut sites = sites.with_sidecars(&nodes, &sidecar_requests(&volumes, target, &name));
+        if asked.request.volume.is_none() {
+            sites = sites.last(&nodes, &volumes.nodes_without_mirrors(target, (&name, asked.container)));
+        }
         if volumes.can_join_data(&target.name, asked.container) {
             sites = sites.away_from(&nodes, &volumes.nodes_without_data(&nodes, target, asked.container));
         }

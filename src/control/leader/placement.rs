@@ -101,6 +101,12 @@ impl<'a> PlacementRequest<'a> {
             .or(volume)
             .or_else(|| sidecars.site(volumes));
         let Workload { project, name } = self.workload;
+        if volume.is_none()
+            && container.is_stateful()
+            && let Some(spec) = coming_spec(cluster, project)
+        {
+            avoided.extend(volumes.nodes_without_mirrors(&spec, (name, container)));
+        }
         let (request, rivals) = match self.runnable {
             Runnable::Service(spec) => (
                 Request {

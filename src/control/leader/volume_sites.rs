@@ -7,6 +7,7 @@
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
+use mill_fsm::mirror::{keeps_anonymous_volume, mirrored_by};
 use mill_fsm::volume::Volume;
 use mill_fsm::{Cluster, Runnable};
 use mill_model::spec::{VolumeMount, VolumeUser};
@@ -204,6 +205,24 @@ impl<'a> VolumeSites<'a> {
                 && users.iter().all(|(.., place)| excluded(node.attributes(), place).is_none())
         };
         nodes.iter().filter(|node| !suits_all(node)).map(|node| node.id).collect()
+    }
+
+    /// Returns the nodes to choose last for a workload's new volumes, because these need a mirror that only other nodes offer.
+    pub(super) fn nodes_without_mirrors(
+        &self,
+        spec: &ProjectSpec,
+        (name, container): (&WorkloadName, &ContainerSpec),
+    ) -> Vec<NodeId> {
+        let (able, unable): (Vec<_>, Vec<_>) =
+            self.cluster.nodes.keys().copied().partition(|node| self.cluster.can_mirror(*node));
+        let is_mounted = |id: &VolumeId| container.persistent_volumes().any(|mount| mount.name == id.name);
+        let needs_mirror = || {
+            mirrored_by(spec).iter().any(is_mounted)
+                || spec
+                    .service(name)
+                    .is_some_and(|it| it.requires_high_availability() && keeps_anonymous_volume(it))
+        };
+        if !able.is_empty() && !unable.is_empty() && needs_mirror() { unable } else { vec![] }
     }
 
     /// Returns true if a container's volumes are new, and have no size. The scheduler doesn't know the nodes' free disk space.

@@ -1,8 +1,9 @@
-//! Tests the choice of secondaries by zone and distance, the verdict on zones, and the drain of a whole cluster.
+//! Tests the choice of a mirror's nodes, the verdict on zones, and the drain of a whole cluster.
 
 use mill_model::spec::Place;
 
 use super::*;
+use crate::leader::forecast::forecast;
 
 /// Each node has its zone, and its milliseconds from the first. Later nodes have more memory.
 fn cluster(nodes: &[(&str, u32)]) -> World {
@@ -111,4 +112,23 @@ fn drain_of_all_old_nodes_copies_to_the_final_node_only() {
     }
     let targets: Vec<NodeId> = world.cluster.transfers.values().map(|transfer| transfer.to).collect();
     assert_eq!((targets, planned), (vec![NodeId(6)], [NodeId(6)].into()));
+}
+
+#[test]
+fn new_volume_that_needs_a_mirror_goes_to_a_node_that_offers_one() {
+    for (availability, expected) in [(Availability::High, 2), (Availability::Normal, 1)] {
+        let mut world = three_nodes();
+        for mut node in world.cluster.nodes.values().skip(1).cloned().collect::<Vec<_>>() {
+            node.facts.offer.mirrors = true;
+            world.apply(Command::RegisterNode(node.facts)).unwrap();
+        }
+        let target = project("shop", vec![database(availability)], vec![]);
+        let steps = world.cluster.preview(&target, DeployKind::Deploy, &[].into());
+        let forecasts = forecast(&world.cluster, &world.down, &target, &steps);
+        assert!(forecasts.values().flat_map(|it| it.placed.keys()).eq([&NodeId(expected)]), "{forecasts:?}");
+
+        world.begin(&target, DeployKind::Deploy);
+        rest(&mut world);
+        assert_eq!(world.cluster.volumes[&ids()[0]].node, NodeId(expected));
+    }
 }
