@@ -38,6 +38,7 @@ pub use log_clock::LogClock;
 pub use msg::{LogEnd, Msg, ProposeError, PublishedState, Unreachable, UnreachableNodes};
 pub use service::Service;
 pub use state::Raft;
+pub use takeover::Takeover;
 
 use std::fmt;
 use std::path::PathBuf;
@@ -130,7 +131,7 @@ impl Actor for Raft {
 
     async fn start(ctx: &ActorContext<Self>, args: Args) -> Result<Self, Crash> {
         let trouble = args.published.trouble.clone();
-        Self::open(ctx, args, false).await.inspect_err(|crash| {
+        Self::open(ctx, args, None).await.inspect_err(|crash| {
             trouble.send_replace(Some(crash.to_string()));
         })
     }
@@ -152,7 +153,7 @@ impl Actor for Raft {
             Msg::Away(node) => self.away(node),
             Msg::StateSent { node, arrived } => self.state_sent(node, arrived),
             Msg::Removed => self.removed(),
-            Msg::TakeOver(reply) => self.takeover = Some(reply),
+            Msg::TakeOver(request) => self.takeover = Some(request),
             Msg::Members => self.members_due = true,
             Msg::Tick => self.tick(ctx),
             Msg::Written(written) => self.written(ctx, written)?,

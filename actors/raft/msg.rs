@@ -15,7 +15,7 @@ use thiserror::Error;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::LogClock;
+use super::{LogClock, Takeover};
 use crate::kit::Reply;
 
 /// Messages to the log's actor.
@@ -61,7 +61,7 @@ pub enum Msg {
     /// This node is told that the cluster has removed it.
     Removed,
     /// Lead alone: the cluster has lost its majority for good. Answered with false if there is a leader.
-    TakeOver(Reply<bool>),
+    TakeOver(Takeover),
     /// Time to look who should vote.
     Members,
     /// A tick of Raft's clock.

@@ -1,5 +1,6 @@
 //! Holds the state of the log's actor and implements its operations.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,7 +20,7 @@ use super::disk::{LogMissing, open_directory, unreadable};
 use super::pending_writes::{CompletedWrite, PendingWrites, WriteReply};
 use super::reads::PendingReads;
 use super::transport::PeerTransport;
-use super::{Args, Msg, ProposeError, audit};
+use super::{Args, Msg, ProposeError, Takeover, audit};
 use crate::kit::{ActorContext, Crash, Reply, TaskHandle, TimerHandle};
 
 /// State of the log's actor.
@@ -70,12 +71,16 @@ pub struct Raft {
     pub(super) leaving: Option<(NodeId, Duration)>,
     pub(super) removal_quorum: RemovalQuorum,
     /// Request to lead alone, until nothing is being written.
-    pub(super) takeover: Option<Reply<bool>>,
+    pub(super) takeover: Option<Takeover>,
 }
 
 impl Raft {
-    /// Opens the log. With `takes_over` this node leads alone from then on.
-    pub(super) async fn open(ctx: &ActorContext<Self>, args: Args, takes_over: bool) -> Result<Self, Crash> {
+    /// Opens the log. With [`Takeover::not_ahead`], this node leads alone from then on.
+    pub(super) async fn open(
+        ctx: &ActorContext<Self>,
+        args: Args,
+        not_ahead: Option<BTreeSet<NodeId>>,
+    ) -> Result<Self, Crash> {
         let config = Config::new(args.node.0, args.seed);
         let limits = config.log;
         let directory = open_directory(&args, ctx.timings()).await?;
@@ -97,8 +102,10 @@ impl Raft {
                     warn!(file = %cut.file, offset = cut.offset, bytes = cut.length, "truncated an incomplete write at the end of the Raft log");
                 }
                 info!(entries = recovered.entries.len(), "log recovered");
-                let is_absent = |node| args.published.down.borrow().contains_key(&node);
-                match takes_over.then(|| state_of_log(&recovered, &is_absent)).transpose()? {
+                let state = not_ahead.map(|nodes| {
+                    state_of_log(&recovered, &|node| node != args.node && !nodes.contains(&node))
+                });
+                match state.transpose()? {
                     Some(state) => Replica::take_over(&config, *recovered, state)?,
                     None => Replica::open(&config, *recovered)?,
                 }

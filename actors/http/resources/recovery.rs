@@ -1,8 +1,10 @@
 //! Serves the recovery of a cluster that has lost nodes for good: by a node that leads alone, or by a backup.
 
+use std::collections::BTreeSet;
+
 use futures::future::join_all;
 use mill_actors::backups::store::state_backup;
-use mill_actors::raft::{self, LogEnd};
+use mill_actors::raft::{self, LogEnd, Takeover};
 use mill_api::recovery::StateConflict;
 use mill_api::recovery::{self, Backup, Quorum, Recovery, Restoration, RestoreRequest, Voter};
 use mill_api::{ApiError, Code};
@@ -43,13 +45,16 @@ async fn recover(Call { server, .. }: Call) -> Answer<Recovery> {
             .because("it runs containers only, and doesn't have the cluster's keys")
             .hint("recover at a node whose roles include `primary`: `mill nodes`"));
     }
-    // After a revert the logs have diverged, and their ends say nothing.
-    if quorum.conflicts_with.is_none() {
-        server.refuse_if_another_knows_more(&quorum).await?;
-    }
+    let not_ahead = match &quorum.conflicts_with {
+        None => compare_logs(&quorum, &server.ask_for_logs().await)?,
+        // After a revert the logs have diverged, and their ends say nothing.
+        Some(StateConflict { is_newer: true, .. }) => BTreeSet::new(),
+        Some(StateConflict { is_newer: false, .. }) => server.nodes_that_are_up(),
+    };
     let log = server.raft.borrow().clone().ok_or_else(|| not_taken(&quorum))?;
     let deadline = server.timings.write_deadline;
-    let taken = log.ask(deadline, raft::Msg::TakeOver).await.map_err(|error| unanswered(&error))?;
+    let request = |reply| raft::Msg::TakeOver(Takeover { not_ahead, reply });
+    let taken = log.ask(deadline, request).await.map_err(|error| unanswered(&error))?;
     let mut role = server.published.role.subscribe();
     let leads = timeout(deadline, role.wait_for(|role| role.is_leading)).await.is_ok_and(|role| role.is_ok());
     if !taken || !leads {
@@ -120,26 +125,44 @@ impl Server {
         }
     }
 
-    /// Compares this node's log with those of the other voters that are up. The longest of the latest term has every write
-    /// that was confirmed, as far as any of them has it.
-    async fn refuse_if_another_knows_more(&self, here: &Quorum) -> Result<(), ApiError> {
-        let (voters, down) = (self.published.voters.borrow().clone(), self.down());
-        let up = voters.into_iter().filter(|voter| !down.contains(voter));
-        let asked = up
-            .filter_map(|voter| self.api_of(voter).ok())
-            .map(|api| async move { timeout(self.timings.ask_deadline, api.quorum()).await.ok()?.ok() });
-        let end = |quorum: &Quorum| (quorum.log_term, quorum.log_index);
-        let others = join_all(asked).await.into_iter().flatten();
-        match others.max_by_key(end).filter(|other| end(other) > end(here)) {
-            Some(other) => Err(ApiError::new(
-                Code::Conflict,
-                format!("{} has newer state than {}", other.node, here.node),
-            )
-            .because("its Raft log is ahead of this node's")
-            .hint(format!("run `mill recover` on {}", other.node))),
-            None => Ok(()),
-        }
+    fn nodes_that_are_up(&self) -> BTreeSet<NodeId> {
+        let (cluster, down) = (self.published.known.borrow().clone(), self.down());
+        let voters = self.published.voters.borrow().clone();
+        cluster.nodes.keys().copied().chain(voters).filter(|node| !down.contains(node)).collect()
     }
+
+    /// Asks each node that is up for the end of its log, and leaves out those that don't answer.
+    async fn ask_for_logs(&self) -> Vec<(NodeId, Quorum)> {
+        let asked = self.nodes_that_are_up().into_iter().map(|node| async move {
+            let api = self.api_of(node).ok()?;
+            Some((node, timeout(self.timings.ask_deadline, api.quorum()).await.ok()?.ok()?))
+        });
+        join_all(asked).await.into_iter().flatten().collect()
+    }
+}
+
+/// Returns the nodes whose logs aren't ahead of this node's. The longest log of the latest term has every write that was confirmed, as
+/// far as any node has it.
+///
+/// # Errors
+/// A voter is ahead, so the recovery should run there.
+fn compare_logs(here: &Quorum, others: &[(NodeId, Quorum)]) -> Result<BTreeSet<NodeId>, ApiError> {
+    let end = |quorum: &Quorum| (quorum.log_term, quorum.log_index);
+    let ahead = || others.iter().map(|(_, other)| other).filter(|other| end(other) > end(here));
+    let is_voter = |other: &&Quorum| here.voters.iter().any(|voter| voter.node == other.node);
+    if let Some(other) = ahead().filter(is_voter).max_by_key(|other| end(other)) {
+        return Err(ApiError::new(
+            Code::Conflict,
+            format!("{} has newer state than {}", other.node, here.node),
+        )
+        .because("its Raft log is ahead of this node's")
+        .hint(format!("run `mill recover` on {}", other.node)));
+    }
+
+    for other in ahead() {
+        tracing::warn!(node = %other.node, "the recovery discards entries that this other node has");
+    }
+    Ok(others.iter().filter(|(_, other)| end(other) <= end(here)).map(|(node, _)| *node).collect())
 }
 
 fn conflict(view: &View<'_>, revert: Revert) -> Option<StateConflict> {
@@ -149,4 +172,26 @@ fn conflict(view: &View<'_>, revert: Revert) -> Option<StateConflict> {
         Revert::FollowerAhead { follower } => (follower, true),
     };
     Some(StateConflict { node: view.node_name(NodeId(other)), is_newer })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The first three nodes are voters.
+    fn answer(id: u64, log_term: u64, log_index: u64) -> (NodeId, Quorum) {
+        let name = |id: u64| format!("node-{id}").parse().unwrap();
+        let voters = (1..=3).map(|id| Voter { node: name(id), up: true }).collect();
+        (
+            NodeId(id),
+            Quorum { node: name(id), leader: None, voters, log_term, log_index, conflicts_with: None },
+        )
+    }
+
+    #[test]
+    fn worker_with_a_later_log_counts_as_absent() {
+        let (_, here) = answer(1, 2, 10);
+        let others = [answer(2, 2, 9), answer(4, 2, 10), answer(5, 2, 11), answer(6, 3, 8), answer(7, 1, 12)];
+        assert_eq!(compare_logs(&here, &others).unwrap(), [2, 4, 7].map(NodeId).into());
+    }
 }
