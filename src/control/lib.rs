@@ -5,6 +5,7 @@
 
 pub mod backups;
 pub mod certificates;
+pub mod databases;
 pub mod dispatch;
 pub mod dns;
 pub mod domains;

@@ -18,6 +18,7 @@ use super::deploys::DeployContext;
 use super::per_node::NodeRollouts;
 use super::rollouts::{REMOVAL, RolloutCause, RolloutInput, lost_replicas_max};
 use super::sidecar_rollout::SidecarRollout;
+use crate::databases::is_database;
 
 /// Returns true if an undeploy has replaced the project's running deploy. Starting the old version would only delay it.
 pub(super) fn is_going_down(cluster: &Cluster, project: &ProjectName) -> bool {
@@ -155,7 +156,28 @@ impl DeployContext<'_, '_, '_> {
     fn is_superseded(&self, step: &Step) -> bool {
         let next = self.facts.cluster.waiting_deploys(&self.deploy.project).next();
         let version_in = |deploy: &Deploy| Some(service_hash(deploy.target.service(&step.name)?));
-        self.is_replaced() && next.is_none_or(|next| version_in(next) != version_in(self.deploy))
+        self.is_replaced()
+            && next.is_none_or(|next| {
+                version_in(next) != version_in(self.deploy) && !self.converts_data_for(step, next)
+            })
+    }
+
+    /// Returns true if a step has started a database with another image, and the next deploy doesn't return to the old one.
+    fn converts_data_for(&self, step: &Step, next: &Deploy) -> bool {
+        let (Some(new), Some(wanted)) = (self.deploy.service(&step.name), next.service(&step.name)) else {
+            return false;
+        };
+        let had_data = |other: &&Step| other.name == step.name || self.takes_volume(step, other);
+        let earlier =
+            self.deploy.steps.values().filter(had_data).find_map(|it| self.deploy.before.get(&it.name));
+        let has_started = self.facts.cluster.allocs_of(&self.workload(step)).any(|alloc| {
+            step.to.is_some_and(|to| to.version == alloc.version) && alloc.status.phase != Phase::Pulling
+        });
+        has_started
+            && is_database(&new.container, &self.deploy.target)
+            && earlier.is_some_and(|old| {
+                [new, wanted].iter().all(|it| it.container.image != old.spec.container.image)
+            })
     }
 
     /// Returns true if a step keeps its result when another step fails.

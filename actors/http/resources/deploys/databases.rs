@@ -1,7 +1,5 @@
 //! Keeps a rollback from returning what a database's data has already followed: its passwords, and its program.
 //!
-//! A *database* here is a service that has data, and whose image isn't the application's own.
-//!
 //! # Why
 //! - **A password is changed in the data too.** With the old one, every client is refused.
 //! - **A tag such as `postgres:17` moves without anyone asking.** An older program may be unable to open what the newer one wrote.
@@ -10,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mill_api::plan::{Warning, WarningCode};
 use mill_api::{ApiError, Code};
+use mill_control::databases::is_database;
 use mill_fsm::{Cluster, Project};
-use mill_model::pushed_image::CLUSTER_REGISTRY;
-use mill_model::{ContainerSpec, DeployId, ImageRef, Pin, ProjectSpec, SecretId, WorkloadName};
+use mill_model::{DeployId, ImageRef, Pin, ProjectSpec, SecretId, WorkloadName};
 
 use super::images::containers_mut;
 use crate::server::Server;
@@ -104,20 +102,6 @@ fn current_passwords(
     };
     let containing = present.pins().filter(has_changed).filter(has_password);
     containing.chain(passwords.iter().copied()).map(|pin| (pin.secret.clone(), pin.version)).collect()
-}
-
-/// An image is the application's own if it was built for the project, or if a service without data runs it too.
-fn is_database(container: &ContainerSpec, project: &ProjectSpec) -> bool {
-    let image = &container.image;
-    let mut others = project.services.iter().map(|service| &service.container);
-    let is_built = image.registry == CLUSTER_REGISTRY;
-    container.is_stateful()
-        && !is_built
-        && !others.any(|other| {
-            !other.is_stateful()
-                && other.image.registry == image.registry
-                && other.image.repository == image.repository
-        })
 }
 
 /// Returns true if one tag has meant both images. A digest in the file is the user's own change, but looks the same here.

@@ -155,6 +155,31 @@ fn replaced_deploy_does_not_start_the_old_database_again() {
 }
 
 #[test]
+fn replacement_waits_for_a_starting_database_unless_it_returns_to_the_old_image() {
+    for (name, next, expected) in [
+        ("db", "d3", StepState::Done),
+        ("postgres", "d3", StepState::Done),
+        ("db", "d1", StepState::RolledBack),
+    ] {
+        let shop = |name: &str, image| {
+            project("shop", vec![ServiceSpec { name: name.parse().unwrap(), ..database(image) }], vec![])
+        };
+        let mut world = World::new();
+        deploy(&mut world, vec![database("d1")]);
+        let replaced = world.begin(&shop(name, "d2"), DeployKind::Deploy);
+        while !world.cluster.allocs.values().any(|alloc| alloc.status.phase == Phase::Starting) {
+            assert!(world.decide() || world.work());
+        }
+
+        world.begin_replacing(&shop(name, next), DeployKind::Deploy, true);
+        let workload = format!("shop/{name}");
+        world.settle(&workload);
+        assert_eq!(world.state(replaced, name), expected, "{name} {next}");
+        assert_eq!(world.images(&workload), [next]);
+    }
+}
+
+#[test]
 fn rollback_returns_to_a_node_whose_label_was_renamed() {
     let in_zone = |image, zone: &str| {
         let place = vec![Place::Label { label: "zone".into(), is: zone.into() }];
