@@ -127,6 +127,10 @@ fn directory_of_a_project_that_is_down_is_named_and_not_replaced_without_consent
         for line in ["up", "backup now", "down"] {
             client.expect(line, Exit::Ok).await;
         }
+        for (line, exit) in [("backup now", Exit::Ok), ("backup now --project notes", Exit::Failed)] {
+            let output = client.expect(line, exit).await;
+            assert!(output.contains("uploads isn't backed up"), "{line}: {output}");
+        }
 
         recover(&mut cluster, &mut client, &store).await;
         fs::remove_dir_all(client.path("uploads")).unwrap();

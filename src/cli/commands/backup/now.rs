@@ -28,7 +28,7 @@ pub(super) async fn run(ui: &mut Ui<'_>, api: &Api, project: Option<&ProjectName
     let api = &api.clone().consistent();
     let mut volumes = api.volumes().await?;
     volumes.retain(|volume| project.is_none_or(|name| *name == volume.project));
-    warn_of_unmounted_directories(ui, api, &volumes).await?;
+    let left_out = warn_of_unmounted_directories(ui, api, &volumes).await?;
     volumes.retain(Volume::expects_backup);
     if volumes.is_empty() {
         return Err(CliError::new(Exit::Failed, "there is no volume to back up")
@@ -53,7 +53,15 @@ pub(super) async fn run(ui: &mut Ui<'_>, api: &Api, project: Option<&ProjectName
     }
 
     if failures.is_empty() {
-        return Ok(());
+        // A project that was retired long ago mustn't fail the backup of all others.
+        return match project.filter(|_| left_out > 0) {
+            Some(project) => {
+                Err(CliError::new(Exit::Failed, format!("the backup of {project} is incomplete"))
+                    .because("its directories aren't backed up while it is down")
+                    .hint("deploy it, run `mill stop`, and repeat the command"))
+            }
+            None => Ok(()),
+        };
     }
     let message = format!("{} of {} volumes weren't backed up", failures.len(), volumes.len());
     let mut summary = CliError::new(Exit::Failed, message);
@@ -66,12 +74,13 @@ pub(super) async fn run(ui: &mut Ui<'_>, api: &Api, project: Option<&ProjectName
     Err(summary.hint("fix the causes, and run the command again"))
 }
 
-/// Names the directories of projects that are down. Their backups would be older than those of the projects' volumes.
+/// Names and counts the directories of projects that are down. Their backups would be older than those of the projects' volumes.
 async fn warn_of_unmounted_directories(
     ui: &mut Ui<'_>,
     api: &Api,
     volumes: &[Volume],
-) -> Result<(), CliError> {
+) -> Result<usize, CliError> {
+    let mut count = 0;
     let services = api.services().await?;
     let is_down = |volume: &&Volume| services.iter().all(|it| it.workload.project != volume.project);
     for volume in volumes.iter().filter(|it| !it.deleted && !it.expects_backup()).filter(is_down) {
@@ -80,7 +89,8 @@ async fn warn_of_unmounted_directories(
                 "warning: {path} isn't backed up, because {} is down; deploy it, and use `mill stop` instead",
                 volume.project
             ))?;
+            count += 1;
         }
     }
-    Ok(())
+    Ok(count)
 }
