@@ -11,11 +11,11 @@ mod usage;
 use std::time::{Duration, Instant};
 
 use super::random_faults::pick;
-use super::{Roles, Shop, say};
+use super::{RECOVERS_WITHIN, Roles, Shop, say};
 use crate::harness::guest::{Guest, SHARED};
 use crate::harness::ledger::Database;
 use crate::harness::random::random;
-use crate::harness::{Context as _, Failed, Machine};
+use crate::harness::{Context as _, Failed, Machine, PollResult, until};
 use crate::scenarios::snapshots::set_store;
 use load::Load;
 use project::Project;
@@ -95,6 +95,10 @@ impl Soak {
         step(self, node)?;
 
         self.roles = self.shop.recover()?;
+        // A mirror stays in sync while a killed daemon starts again, and the next step may ask any node.
+        for guest in &self.shop.guests {
+            until("the daemon answers", RECOVERS_WITHIN, || guest.mill.ok(&["nodes"]).map(PollResult::Yes))?;
+        }
         self.load.check(self.primary())?;
         self.project.check_web(&self.shop)
     }
