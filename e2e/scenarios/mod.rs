@@ -182,6 +182,7 @@ pub const FURTHER: &[Scenario] = &[
     mirrors::LIFE_CYCLE,
     mirrors::PROTECTION,
     mirrors::UPGRADE,
+    mirrors::FORCED_RECOVERY,
     snapshots::BACKUPS,
     plain_reboot::PLAIN_REBOOT,
     transfers::UNDER_LOAD,
@@ -417,6 +418,7 @@ pub const AREAS: &[(&[&str], &[Scenario])] = &[
         ],
         &[mirrors::FAULTS, mirrors::LIFE_CYCLE, mirrors::PROTECTION, mirrors::UPGRADE],
     ),
+    (&["src/fsm/apply/absences.rs", "src/control/takeover.rs"], &[mirrors::FORCED_RECOVERY]),
     (&["actors/clones.rs", "actors/node/clones.rs", "src/fsm/standby.rs"], &[availability::SNAPSHOTS]),
     (&["src/store/", "actors/backups/"], &[backups::ENLARGED, snapshots::BACKUPS]),
     (

@@ -1,6 +1,7 @@
 //! Tests mirrors on the kernel's DRBD, against a ledger of acknowledged writes (product promise P20).
 
 mod faults;
+mod forced_recovery;
 mod last_resorts;
 mod life_cycle;
 mod protection;
@@ -32,6 +33,9 @@ pub(super) const LIFE_CYCLE: Scenario =
 
 pub(super) const PROTECTION: Scenario =
     Scenario { name: "mirror_stays_in_sync", setup: ScenarioSetup::Guests(protection::run) };
+
+pub(super) const FORCED_RECOVERY: Scenario =
+    Scenario { name: "mirror_after_forced_recovery", setup: ScenarioSetup::Guests(forced_recovery::run) };
 
 pub(super) const UPGRADE: Scenario =
     Scenario { name: "mirror_upgrade_bf3ebd3", setup: ScenarioSetup::OlderGuests("bf3ebd3", upgrade::run) };

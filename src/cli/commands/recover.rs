@@ -77,7 +77,7 @@ fn describe_lost_quorum(quorum: &Quorum) -> String {
             away.join(", ")
         );
     }
-    text + "Containers keep running. A mirrored volume continues with this node's copy, and a possibly newer one on a node that returns is set aside."
+    text + "Containers keep running. A mirrored volume continues with this node's copy, and a possibly newer one on another node is set aside."
 }
 
 fn render(recovered: &Recovery, _: &Terminal) -> String {

@@ -257,35 +257,6 @@ impl Cluster {
         mirror.volume_ids().for_each(|id| self.notify_of_volume(kind, &id, node, detail.to_owned()));
     }
 
-    /// Notes the unreachable nodes of a forced recovery in the mirrors whose secondary may have taken over, or lost its primary.
-    pub fn note_absences_in_recovery(&mut self, is_absent: &dyn Fn(NodeId) -> bool) {
-        if self.level < MIRROR_CHANGES {
-            return;
-        }
-        for (id, mut mirror) in self.mirrors.clone() {
-            let nodes = [mirror.pair.primary].into_iter().chain(mirror.pair.secondary);
-            let absent: BTreeSet<NodeId> = nodes.filter(|node| is_absent(*node)).collect();
-            if !mirror.pair.phase.involves_secondary() {
-                if absent.len() < 2 {
-                    continue;
-                }
-                // The two may have synced and switched in the lost part of the log.
-                mirror.pair = mirror.pair.disconnected();
-            }
-            mirror.absent_in_recovery.extend(absent);
-            self.mirrors.insert(id, mirror);
-        }
-    }
-
-    /// Keeps the copy that the primary has just given up from being overwritten, if it may have the newest writes.
-    fn set_absent_copy_aside(&mut self, mirror: &mut Mirror) {
-        let absent = std::mem::take(&mut mirror.absent_in_recovery);
-        if let Some(node) = mirror.pair.secondary.filter(|node| absent.contains(node)) {
-            mirror.volume_ids().for_each(|id| self.leave_copy(id, node, LeftoverKind::Diverged));
-            mirror.copy_complete_at = None;
-        }
-    }
-
     /// Must not fail: the primary's writes wait for this entry.
     fn apply_plan(&mut self, mirror: &mut Mirror, sizes: &BTreeMap<VolumeName, Bytes>) {
         for id in mirror.volume_ids().filter(|id| !mirror.plan.volumes.contains(&id.name)) {
@@ -411,6 +382,8 @@ impl Cluster {
 
     pub(super) fn leave_copy(&mut self, volume: VolumeId, node: NodeId, kind: LeftoverKind) {
         let stamp = self.volumes.get(&volume).and_then(Volume::stamp);
+        let was_absent = self.mirror_of(&volume).is_some_and(|it| it.absent_in_recovery.contains(&node));
+        let kind = if was_absent { LeftoverKind::Diverged } else { kind };
         self.leave_over(Leftover { volume, node, stamp, kind });
     }
 

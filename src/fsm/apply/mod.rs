@@ -1,5 +1,6 @@
 //! One function per command. Each checks everything first and changes the state last.
 
+mod absences;
 mod access;
 mod addresses;
 mod adoptions;

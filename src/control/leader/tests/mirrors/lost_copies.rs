@@ -1,5 +1,6 @@
 //! Tests the events that cost a mirror its copy.
 
+use mill_fsm::mirror::MirrorPlan;
 use mill_model::spec::Place;
 
 use super::*;
@@ -80,4 +81,45 @@ fn outdated_copy_is_set_aside_only_if_it_may_have_taken_over_unseen() {
         step(&mut world, 1, MirrorStep::ContinueAlone);
         assert_eq!(leftovers(&world), vec![(2, LeftoverKind::Diverged); expected]);
     }
+}
+
+#[test]
+fn third_node_sets_its_copy_aside_only_if_a_member_missed_the_recovery_too() {
+    for (absent, expected) in [(&[3][..], 0), (&[1, 3], 2), (&[2, 3], 2)] {
+        let mut world = in_sync();
+        world.cluster.note_absences_in_recovery(&|node| absent.contains(&node.0));
+        assert_eq!(leftovers(&world), vec![(3, LeftoverKind::Diverged); expected], "{absent:?}");
+    }
+}
+
+#[test]
+fn copy_that_was_to_be_removed_is_kept_if_its_node_missed_the_recovery() {
+    for is_replaced in [false, true] {
+        let mut world = in_sync();
+        world.down.insert(NodeId(2));
+        step(&mut world, 1, MirrorStep::ContinueAlone);
+        world.pass(Duration::from_secs(200));
+        rest(&mut world);
+        if is_replaced {
+            sync(&mut world);
+        } else {
+            step(&mut world, 1, MirrorStep::ContinueAlone);
+            assert!(mirror(&world).former.is_some());
+        }
+
+        world.cluster.note_absences_in_recovery(&|node| node != NodeId(3));
+        assert_eq!(leftovers(&world), [(2, LeftoverKind::Diverged); 2]);
+        assert_eq!(mirror(&world).former, None);
+    }
+}
+
+#[test]
+fn absent_secondary_keeps_its_copy_of_a_volume_that_leaves_the_mirror() {
+    let mut world = in_sync();
+    world.cluster.note_absences_in_recovery(&|node| node == NodeId(2));
+    let Mirror { id, pair, plan, .. } = mirror(&world).clone();
+    let plan = MirrorPlan { volumes: [ids()[0].name.clone()].into(), ..plan };
+    world.apply(MirrorCommand::Plan(id, plan).into()).unwrap();
+    world.apply(MirrorCommand::Shrink { id, epoch: pair.epoch }.into()).unwrap();
+    assert_eq!(leftovers(&world), [(2, LeftoverKind::Diverged)]);
 }
