@@ -73,4 +73,7 @@ pub struct FailoverPreview {
     pub lost_ms: u64,
     /// True if only the old node's daemon is down. Its containers may still serve clients.
     pub may_still_run: bool,
+    /// True if the copies are from before a restore or an import, which the failover undoes.
+    #[serde(default)]
+    pub undoes_restore: bool,
 }

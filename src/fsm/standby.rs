@@ -17,7 +17,7 @@ use mill_model::{NodeId, Timestamp, TransferId, VolumeId};
 
 use crate::cluster::Cluster;
 use crate::level::RESTORED_MACHINES;
-use crate::transfer::{Transfer, TransferState};
+use crate::transfer::{Transfer, TransferKind, TransferState};
 use crate::volume::Volume;
 
 /// Added to two intervals before a copy counts as stale. It covers a restart of either node.
@@ -98,6 +98,17 @@ impl Cluster {
     pub fn was_synced(&self, id: &VolumeId) -> bool {
         let source = self.standby(id).and_then(|standby| standby.synced).map(|synced| synced.source);
         self.volumes.get(id).is_some_and(|volume| source == Some(volume.stamp()))
+    }
+
+    /// Returns true if a restore or an import has replaced the volume's data since its standby copy was made.
+    pub fn is_standby_before_restore(&self, id: &VolumeId) -> bool {
+        let Some(synced) = self.standby(id).and_then(|standby| standby.synced) else { return false };
+        self.transfers.values().any(|transfer| {
+            transfer.has(id)
+                && matches!(transfer.kind, TransferKind::Restore { .. } | TransferKind::Import)
+                && matches!(transfer.state, TransferState::Done { .. })
+                && Some(transfer.stamp()) > synced.source
+        })
     }
 
     /// The number that a volume's data must have on disk. `None` if it had no sync, or some node may not record numbers.

@@ -62,6 +62,7 @@ async fn preview(Call { server, caller, .. }: Call, id: VolumeId) -> Answer<Fail
         synced_at,
         lost_ms: lost_at.unwrap_or_else(|| server.now()).0.saturating_sub(synced_at.0),
         may_still_run,
+        undoes_restore: ids.iter().any(|id| cluster.is_standby_before_restore(id)),
         volumes: volumes.into_keys().collect(),
     })
 }

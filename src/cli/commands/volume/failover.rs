@@ -141,6 +141,11 @@ fn explain(id: &VolumeId, preview: &FailoverPreview) -> Vec<String> {
             duration(Duration::from_millis(preview.lost_ms))
         ),
     ];
+    if preview.undoes_restore {
+        lines.push(
+            "warning: this data is from before the last restore, revert or import. Repeat that after the failover".to_owned(),
+        );
+    }
     if preview.may_still_run {
         lines.push(format!(
             "warning: only the daemon of {from} is down. Its containers still accept writes until that starts again or the machine is shut down"

@@ -6,7 +6,7 @@ use mill_fsm::standby::{Standby, StandbyStep};
 use mill_fsm::transfer::{LeftoverKind, TransferKind, TransferState, TransferStep};
 use mill_fsm::{DataCommand, DataRefusal, Rejected};
 use mill_model::spec::{Place, StandbyPolicy};
-use mill_model::{ServiceSpec, TransferId, VolumeId};
+use mill_model::{Bytes, ServiceSpec, TransferId, VolumeId};
 
 use super::super::transfers::{group_of, new_transfer};
 use super::volumes::{deploy, mounting, three_nodes};
@@ -205,4 +205,18 @@ fn copy_makes_way_for_the_data_of_a_rival() {
     world.apply(DataCommand::Standby(ids().into(), StandbyStep::Connect).into()).unwrap();
     rest(&mut world);
     assert_eq!((world.spread("shop/b"), standby(&world).node), ([(2, 1)].into(), NodeId(3)));
+}
+
+#[test]
+fn copy_is_from_before_a_restore_until_the_next_sync() {
+    let is_before = |world: &World| world.cluster.is_standby_before_restore(&ids()[0]);
+    let mut world = synced();
+    let restore = begin(&mut world, 1, TransferKind::Restore { backup: "ab".to_owned() }).unwrap();
+    assert!(!is_before(&world));
+
+    world.apply(DataCommand::AdvanceTransfer(restore, TransferStep::Copied(Bytes(1))).into()).unwrap();
+    rest(&mut world);
+    assert!(is_before(&world));
+    world.apply(commit(&world)).unwrap();
+    assert!(!is_before(&world));
 }
