@@ -93,6 +93,16 @@ fn third_node_sets_its_copy_aside_only_if_a_member_missed_the_recovery_too() {
 }
 
 #[test]
+fn volume_of_an_absent_node_may_have_got_a_mirror_unseen() {
+    for (absent, expected) in [(&[2][..], 0), (&[1, 2], 2)] {
+        let mut world = in_sync();
+        world.cluster.mirrors.clear();
+        world.cluster.note_absences_in_recovery(&|node| absent.contains(&node.0));
+        assert_eq!(leftovers(&world), vec![(2, LeftoverKind::Diverged); expected], "{absent:?}");
+    }
+}
+
+#[test]
 fn copy_that_was_to_be_removed_is_kept_if_its_node_missed_the_recovery() {
     for is_replaced in [false, true] {
         let mut world = in_sync();
