@@ -49,7 +49,7 @@ pub(crate) async fn run(
 /// Describes what is lost, what the recovery does, and its risk.
 fn describe(quorum: &Quorum) -> String {
     let here = &quorum.node;
-    match &quorum.conflicts_with {
+    let loss = match &quorum.conflicts_with {
         Some(StateConflict { node, is_newer: true }) => format!(
             "{here} was restored to an earlier state. All later changes, which {node} has, will be lost: deploys, secrets \
              and the locations of volumes. To keep them, run this command on {node} instead."
@@ -59,6 +59,16 @@ fn describe(quorum: &Quorum) -> String {
              accepted since will be lost."
         ),
         None => describe_lost_quorum(quorum),
+    };
+    format!("{loss}\n{}", describe_mirrors(quorum))
+}
+
+const fn describe_mirrors(quorum: &Quorum) -> &'static str {
+    if quorum.keeps_mirror_copies {
+        "A mirrored volume continues with this node's copy, and a possibly newer one on another node is set aside."
+    } else {
+        "A mirrored volume continues with this node's copy. The cluster isn't fully upgraded to 0.5, so a newer copy on \
+         another node will be overwritten. To keep it, leave that machine off until you have run `mill remove` for it."
     }
 }
 
@@ -77,7 +87,7 @@ fn describe_lost_quorum(quorum: &Quorum) -> String {
             away.join(", ")
         );
     }
-    text + "Containers keep running. A mirrored volume continues with this node's copy, and a possibly newer one on another node is set aside."
+    text + "Containers keep running."
 }
 
 fn render(recovered: &Recovery, _: &Terminal) -> String {
@@ -107,5 +117,18 @@ mod tests {
             )
         );
         assert!(text.contains("Writes that only node-2, node-3 had will be lost."), "{text}");
+    }
+
+    #[test]
+    fn mirror_copies_are_promised_only_by_a_cluster_that_keeps_them() {
+        let reverted = StateConflict { node: "node-2".parse().unwrap(), is_newer: true };
+        for conflicts_with in [None, Some(reverted)] {
+            for keeps_mirror_copies in [true, false] {
+                let conflicts_with = conflicts_with.clone();
+                let text = describe(&Quorum { conflicts_with, keeps_mirror_copies, ..fixtures::quorum() });
+                assert_eq!(text.contains("is set aside"), keeps_mirror_copies, "{text}");
+                assert_eq!(text.contains("will be overwritten"), !keeps_mirror_copies, "{text}");
+            }
+        }
     }
 }

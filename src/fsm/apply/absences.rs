@@ -17,9 +17,14 @@ use crate::volume::Volume;
 use crate::volume_kind::Backing;
 
 impl Cluster {
+    /// Returns false until the last node has been upgraded from 0.4, which would drop the marks of a recovery and so diverge.
+    pub const fn can_note_absences(&self) -> bool {
+        self.level >= MIRROR_CHANGES
+    }
+
     /// Changes the state of a forced recovery, so that it keeps the data of the nodes that may have seen more of the log.
     pub fn note_absences_in_recovery(&mut self, is_absent: &dyn Fn(NodeId) -> bool) {
-        if self.level < MIRROR_CHANGES {
+        if !self.can_note_absences() {
             return;
         }
         let absent: BTreeSet<NodeId> = self.nodes.keys().copied().filter(|node| is_absent(*node)).collect();
