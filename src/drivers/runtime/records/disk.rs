@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -57,7 +58,7 @@ impl Records for DiskRecords {
     async fn is_read_only(&self) -> bool {
         // Since Linux 6.15, a failed ext4 no longer has the flag of a read-only mount. Opening a file changes nothing on a working one.
         let probe = self.dir.with_extension("probe");
-        let open = move || fs::File::options().append(true).create(true).open(probe);
+        let open = move || fs::File::options().append(true).create(true).mode(0o600).open(probe);
         let opened = files::off_thread(open).await.flatten();
         opened.is_err_and(|error| error.kind() == io::ErrorKind::ReadOnlyFilesystem)
     }
