@@ -68,9 +68,6 @@ pub struct Quorum {
     /// Present after one of the two nodes was restored to an earlier state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub conflicts_with: Option<StateConflict>,
-    /// True if a recovery would set aside the mirrored volumes of the nodes that miss it. False until every node has run 0.5.
-    #[serde(default)]
-    pub keeps_mirror_copies: bool,
 }
 
 /// A node whose state has diverged from that of the answering node.

@@ -28,7 +28,12 @@ enum Target {
 
 /// Returns the next copy of a volume that this node can remove. Those of a cloud volume are on its disk.
 pub(crate) fn due_leftover<'a>(context: &Context<'a>, id: &VolumeId) -> Option<&'a Leftover> {
-    let leftover = context.cluster.leftovers.iter().find(|it| it.node == context.node && it.volume == *id)?;
+    let leftovers = &context.cluster.leftovers;
+    let first = leftovers.iter().find(|it| it.node == context.node && it.volume == *id)?;
+    // While a node runs 0.4, the same data can be listed both for removal and to be set aside.
+    let to_set_aside = Leftover { kind: LeftoverKind::Diverged, ..first.clone() };
+    let leftover = leftovers.iter().find(|it| **it == to_set_aside).unwrap_or(first);
+
     let is_reachable = context
         .cluster
         .disk(id)

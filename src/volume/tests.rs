@@ -152,6 +152,17 @@ fn copy_of_a_failed_transfer_is_removed_only_if_it_never_was_the_volume() {
 }
 
 #[test]
+fn copy_is_set_aside_before_it_is_removed() {
+    let removal = Leftover { volume: id(), node: HERE, stamp: Some(Timestamp(10)), kind: LeftoverKind::Copy };
+    let to_set_aside = Leftover { kind: LeftoverKind::Diverged, ..removal.clone() };
+    let test = TestVolume::new(|cluster| {
+        cluster.volumes[&id()].node = NodeId(2);
+        cluster.leftovers.extend([removal, to_set_aside.clone()]);
+    });
+    assert_eq!(Vec::from_iter(test.running.keys()), [&Activity::CleanUp(to_set_aside)]);
+}
+
+#[test]
 fn old_copy_is_kept_for_a_day_only_on_the_node_whose_data_was_replaced() {
     let stamp = Some(Timestamp(10));
     let leftover = Leftover { volume: id(), node: HERE, stamp, kind: LeftoverKind::Copy };

@@ -122,7 +122,6 @@ impl Server {
             log_term: term.0,
             log_index: index,
             conflicts_with: view.revert.and_then(|revert| conflict(&view, revert)),
-            keeps_mirror_copies: cluster.can_note_absences(),
         }
     }
 
@@ -183,16 +182,10 @@ mod tests {
     fn answer(id: u64, log_term: u64, log_index: u64) -> (NodeId, Quorum) {
         let name = |id: u64| format!("node-{id}").parse().unwrap();
         let voters = (1..=3).map(|id| Voter { node: name(id), up: true }).collect();
-        let quorum = Quorum {
-            node: name(id),
-            leader: None,
-            voters,
-            log_term,
-            log_index,
-            conflicts_with: None,
-            keeps_mirror_copies: true,
-        };
-        (NodeId(id), quorum)
+        (
+            NodeId(id),
+            Quorum { node: name(id), leader: None, voters, log_term, log_index, conflicts_with: None },
+        )
     }
 
     #[test]

@@ -60,16 +60,8 @@ fn describe(quorum: &Quorum) -> String {
         ),
         None => describe_lost_quorum(quorum),
     };
-    format!("{loss}\n{}", describe_mirrors(quorum))
-}
-
-const fn describe_mirrors(quorum: &Quorum) -> &'static str {
-    if quorum.keeps_mirror_copies {
-        "A mirrored volume continues with this node's copy, and a possibly newer one on another node is set aside."
-    } else {
-        "A mirrored volume continues with this node's copy. The cluster isn't fully upgraded to 0.5, so a newer copy on \
-         another node will be overwritten. To keep it, leave that machine off until you have run `mill remove` for it."
-    }
+    loss + "\nA mirrored volume may continue with an older copy, and the newer one is then set aside. `mill status` shows \
+            whether a volume needs a failover."
 }
 
 fn describe_lost_quorum(quorum: &Quorum) -> String {
@@ -117,18 +109,5 @@ mod tests {
             )
         );
         assert!(text.contains("Writes that only node-2, node-3 had will be lost."), "{text}");
-    }
-
-    #[test]
-    fn mirror_copies_are_promised_only_by_a_cluster_that_keeps_them() {
-        let reverted = StateConflict { node: "node-2".parse().unwrap(), is_newer: true };
-        for conflicts_with in [None, Some(reverted)] {
-            for keeps_mirror_copies in [true, false] {
-                let conflicts_with = conflicts_with.clone();
-                let text = describe(&Quorum { conflicts_with, keeps_mirror_copies, ..fixtures::quorum() });
-                assert_eq!(text.contains("is set aside"), keeps_mirror_copies, "{text}");
-                assert_eq!(text.contains("will be overwritten"), !keeps_mirror_copies, "{text}");
-            }
-        }
     }
 }

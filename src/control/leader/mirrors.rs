@@ -5,7 +5,9 @@ mod plan;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use mill_fsm::level::MIRROR_CHANGES;
 use mill_fsm::mirror::{Mirror, MirrorPhase};
+use mill_fsm::transfer::LeftoverKind;
 use mill_fsm::{Alloc, Cluster, Project};
 use mill_model::text::space;
 use mill_model::{Bytes, Failure, NodeId, ProjectName, ServiceSpec, Timestamp, VolumeId};
@@ -79,7 +81,11 @@ fn choose_unless(
         let veto = veto(node.id)
             .or_else(|| (!cluster.can_mirror(node.id)).then(|| LACKS_DRBD.to_owned()))
             .or_else(|| has_other_sectors(node.id).then(|| "its disk has another sector size".to_owned()))
-            .or_else(|| node.unready.map(|it| NodeMismatch::Unready(it).to_string()));
+            .or_else(|| node.unready.map(|it| NodeMismatch::Unready(it).to_string()))
+            .or_else(|| {
+                may_lose_former_data(cluster, (project, volumes), node.id)
+                    .then(|| "it has yet to set its former data aside".to_owned())
+            });
         veto.map_or(Ok(()), Err)?;
 
         let Some(spec) = &spec else { return Ok(()) };
@@ -88,6 +94,21 @@ fn choose_unless(
         }
         Ok(())
     })
+}
+
+/// Returns true if a node has data to set aside, which it would delete if it became the secondary and was replaced before that.
+fn may_lose_former_data(
+    cluster: &Cluster,
+    (project, volumes): (&ProjectName, &VolumeGroup),
+    node: NodeId,
+) -> bool {
+    cluster.level < MIRROR_CHANGES
+        && cluster.leftovers.iter().any(|it| {
+            it.node == node
+                && it.kind == LeftoverKind::Diverged
+                && it.volume.project == *project
+                && volumes.contains_key(&it.volume.name)
+        })
 }
 
 /// Returns true if a user of some volumes has `availability: multi-zone`.

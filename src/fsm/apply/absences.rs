@@ -4,27 +4,25 @@
 //! The lost part of the log may have made any of these nodes a volume's secondary, and then its primary. Its copy has the same stamp
 //! as the others, so a later mirror would overwrite it. A copy that the mirror may still need is set aside when the primary gives it up,
 //! and any other as soon as its node returns.
+//!
+//! Nodes of 0.4 would drop the marks that this needs, and so diverge. Until the last one is upgraded, the recovery itself gives up
+//! each absent secondary, and no secondary takes over from an absent primary.
 
 use std::collections::BTreeSet;
 
 use mill_model::{NodeId, VolumeId};
 
 use crate::cluster::Cluster;
-use crate::level::MIRROR_CHANGES;
-use crate::mirror::Mirror;
+use crate::level::{MIRROR_CHANGES, MIRRORS};
+use crate::mirror::{Mirror, MirrorPhase};
 use crate::transfer::{Leftover, LeftoverKind};
 use crate::volume::Volume;
 use crate::volume_kind::Backing;
 
 impl Cluster {
-    /// Returns false until the last node has been upgraded from 0.4, which would drop the marks of a recovery and so diverge.
-    pub const fn can_note_absences(&self) -> bool {
-        self.level >= MIRROR_CHANGES
-    }
-
     /// Changes the state of a forced recovery, so that it keeps the data of the nodes that may have seen more of the log.
     pub fn note_absences_in_recovery(&mut self, is_absent: &dyn Fn(NodeId) -> bool) {
-        if !self.can_note_absences() {
+        if self.level < MIRRORS {
             return;
         }
         let absent: BTreeSet<NodeId> = self.nodes.keys().copied().filter(|node| is_absent(*node)).collect();
@@ -41,6 +39,31 @@ impl Cluster {
                     self.set_unknown_copy_aside(&id, *node);
                 }
             }
+        }
+
+        if self.level < MIRROR_CHANGES {
+            self.replace_marks(&absent);
+        }
+    }
+
+    /// Protects the same copies with a state that 0.4 can store.
+    fn replace_marks(&mut self, absent: &BTreeSet<NodeId>) {
+        for (_, mut mirror) in self.mirrors.clone() {
+            mirror.absent_in_recovery.clear();
+            if let Some(node) = mirror.pair.secondary.filter(|node| absent.contains(node)) {
+                mirror.volume_ids().for_each(|id| self.leave_copy(id, node, LeftoverKind::Diverged));
+            } else if mirror.is_in_sync() && absent.contains(&mirror.pair.primary) {
+                // A takeover would overwrite the primary's copy, and a person's failover sets it aside. In this phase, the
+                // secondary can still report writes that the primary's disk has failed.
+                mirror.pair.phase = MirrorPhase::Copying;
+                mirror.copy_complete_at = Some(self.time);
+            }
+            self.put_mirror(mirror);
+        }
+
+        // A secondary that the leader replaces later would delete its copy.
+        for node in absent {
+            self.remove_from_mirrors(*node);
         }
     }
 

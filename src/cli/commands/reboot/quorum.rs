@@ -74,7 +74,6 @@ mod tests {
             log_term: 1,
             log_index: 1,
             conflicts_with: None,
-            keeps_mirror_copies: true,
         };
         check(&quorum, &nodes, &nodes[0].name).is_ok()
     }

@@ -1,5 +1,6 @@
 //! Tests the events that cost a mirror its copy.
 
+use mill_fsm::level::MIRRORS;
 use mill_fsm::mirror::MirrorPlan;
 use mill_model::spec::Place;
 
@@ -132,4 +133,56 @@ fn absent_secondary_keeps_its_copy_of_a_volume_that_leaves_the_mirror() {
     world.apply(MirrorCommand::Plan(id, plan).into()).unwrap();
     world.apply(MirrorCommand::Shrink { id, epoch: pair.epoch }.into()).unwrap();
     assert_eq!(leftovers(&world), [(2, LeftoverKind::Diverged)]);
+}
+
+/// Recovers a cluster in which a node still runs 0.4.
+fn recovered_during_upgrade(absent: &[u64]) -> World {
+    let mut world = in_sync();
+    world.cluster.level = MIRRORS;
+    world.cluster.note_absences_in_recovery(&|node| absent.contains(&node.0));
+    assert!(mirror(&world).absent_in_recovery.is_empty(), "0.4 would drop the marks");
+
+    // A daemon that has just started counts no node as down.
+    rest(&mut world);
+    world.down.extend(absent.iter().copied().map(NodeId));
+    world
+}
+
+#[test]
+fn absent_secondary_never_deletes_its_copy_after_a_recovery_during_an_upgrade() {
+    for absent in [&[2][..], &[1, 2]] {
+        let mut world = recovered_during_upgrade(absent);
+        world.down.remove(&NodeId(1));
+        step(&mut world, 1, MirrorStep::ContinueAlone);
+        world.pass(Duration::from_secs(200));
+        rest(&mut world);
+        sync(&mut world);
+        assert_eq!(roles(&world), (1, Some(3)), "{absent:?}");
+        assert_eq!(leftovers(&world), [(2, LeftoverKind::Diverged); 2], "{absent:?}");
+    }
+}
+
+#[test]
+fn node_is_no_secondary_during_an_upgrade_until_it_has_set_its_copy_aside() {
+    let mut world = recovered_during_upgrade(&[2, 3]);
+    assert_eq!(mirror(&world).plan.secondary, None);
+
+    world.down.remove(&NodeId(2));
+    for leftover in world.cluster.leftovers.clone().into_iter().filter(|it| it.node == NodeId(2)) {
+        world.apply(DataCommand::ForgetLeftover(leftover).into()).unwrap();
+    }
+    rest(&mut world);
+    assert_eq!(mirror(&world).plan.secondary, Some(NodeId(2)));
+}
+
+#[test]
+fn only_a_failover_replaces_an_absent_primary_after_a_recovery_during_an_upgrade() {
+    let mut world = recovered_during_upgrade(&[1]);
+    let takeover = request(&world, 2, MirrorStep::Promote);
+    assert_eq!(world.apply(takeover).map(drop), Err(DataRefusal::Overtaken.into()));
+
+    step(&mut world, 2, MirrorStep::Leave);
+    begin(&mut world, 2, TransferKind::Failover { from: NodeId(1) }).unwrap();
+    assert_eq!(roles(&world).0, 2);
+    assert_eq!(leftovers(&world), [(1, LeftoverKind::Diverged); 2]);
 }
