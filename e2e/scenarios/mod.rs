@@ -183,6 +183,7 @@ pub const FURTHER: &[Scenario] = &[
     mirrors::PROTECTION,
     mirrors::UPGRADE,
     mirrors::FORCED_RECOVERY,
+    mirrors::RECOVERY_IN_UPGRADE,
     snapshots::BACKUPS,
     plain_reboot::PLAIN_REBOOT,
     transfers::UNDER_LOAD,

@@ -37,6 +37,11 @@ pub(super) const PROTECTION: Scenario =
 pub(super) const FORCED_RECOVERY: Scenario =
     Scenario { name: "mirror_after_forced_recovery", setup: ScenarioSetup::Guests(forced_recovery::run) };
 
+pub(super) const RECOVERY_IN_UPGRADE: Scenario = Scenario {
+    name: "mirror_recovery_bf3ebd3",
+    setup: ScenarioSetup::OlderGuests("bf3ebd3", forced_recovery::during_upgrade),
+};
+
 pub(super) const UPGRADE: Scenario =
     Scenario { name: "mirror_upgrade_bf3ebd3", setup: ScenarioSetup::OlderGuests("bf3ebd3", upgrade::run) };
 
