@@ -18,6 +18,8 @@ use crate::world::{SimResult, World, broken};
 pub(super) struct Protection {
     /// The services with mirrored volumes that survive the failure of any node.
     services: BTreeSet<Workload>,
+    /// The services without a mirror. After a failure, no node may have the capacity for a new one.
+    unmirrored: BTreeSet<Workload>,
     /// The volumes whose mirror is in sync.
     volumes: BTreeSet<VolumeId>,
     exceptions: BTreeSet<Exception>,
@@ -70,7 +72,7 @@ impl Protection {
 impl World {
     /// Checks a new state against the promises.
     pub(crate) fn judge_protection(&self, cluster: &Cluster) -> SimResult {
-        let Some(Protection { services, volumes, exceptions }) =
+        let Some(Protection { services, volumes, exceptions, .. }) =
             self.operator.as_ref().map(|it| &it.protection)
         else {
             return Ok(());
@@ -143,9 +145,11 @@ impl World {
             protection.allow(Exception::Fault);
         }
 
+        let unmirrored = || losses.iter().filter(|loss| matches!(loss.obstacle, Obstacle::Mirror(_)));
+        protection.unmirrored = unmirrored().map(|loss| loss.workload.clone()).collect();
         let previous = std::mem::replace(&mut self.operator()?.protection, protection);
-        let is_unmirrored = |loss: &&Loss| matches!(loss.obstacle, Obstacle::Mirror(_));
-        match losses.iter().find(is_unmirrored).filter(|_| !previous.has_exception()) {
+        let is_new = |loss: &&Loss| !previous.unmirrored.contains(&loss.workload);
+        match unmirrored().find(is_new).filter(|_| !previous.has_exception()) {
             Some(loss) => broken(format!("P20: an accepted deploy gets no mirror: {loss:?}")),
             None => Ok(()),
         }
