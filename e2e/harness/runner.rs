@@ -223,7 +223,9 @@ fn outcome_of(
         }
         for host in entries(&folder.join("hosts")) {
             let log = folder.join(host.file_name()).with_extension("log");
-            let _ = fs::rename(host.path().join("mill.log"), log);
+            let _ = fs::rename(host.path().join("mill.log"), &log);
+            // Only a guest's console shows why its kernel has crashed.
+            let _ = fs::rename(host.path().join("console.log"), log.with_extension("console.log"));
         }
         show_logs(folder, &mut text);
     }
