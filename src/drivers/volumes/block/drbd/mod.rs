@@ -4,6 +4,7 @@
 //! `drbdsetup` would be one more package on each node, and would show a connection's secret in its arguments. A child process can also
 //! outlive a killed daemon, and change a device after the next daemon has looked at it.
 
+mod fence_thread;
 pub(crate) mod metadata;
 mod status;
 mod version;
@@ -284,8 +285,11 @@ impl Drbd {
         send("detach", self.request(DETACH, minor).nest(DETACH_OPTIONS, forced))
     }
 
-    /// Removes a resource. Fails while its device is open.
+    /// Removes a disconnected resource. Fails while its device is open, and until the kernel has handled the disconnection.
     pub(crate) fn remove(self, resource: &Resource) -> io::Result<()> {
+        if fence_thread::is_runnable(Path::new("/proc"))? {
+            return Err(io::Error::new(io::ErrorKind::ResourceBusy, "DRBD is still ending a connection"));
+        }
         let name = CString::new(resource.name.as_str())?;
         let named = |context: Request| context.with(RESOURCE_NAME, name.as_bytes_with_nul());
         send("remove", self.request(DOWN, NO_DEVICE).nest(CONTEXT, named))
