@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 
 use mill_control::leader::DownNodes;
 use mill_control::leader::availability::{Layout, Loss, Obstacle, requirements};
+use mill_control::leader::mirrors::choose_successor;
+use mill_control::leader::transfers::group_of;
 use mill_fsm::Cluster;
 use mill_fsm::transfer::TransferState;
 use mill_fsm::volume::Volume;
@@ -148,8 +150,9 @@ impl World {
         let unmirrored = || losses.iter().filter(|loss| matches!(loss.obstacle, Obstacle::Mirror(_)));
         protection.unmirrored = unmirrored().map(|loss| loss.workload.clone()).collect();
         let previous = std::mem::replace(&mut self.operator()?.protection, protection);
-        let is_new = |loss: &&Loss| !previous.unmirrored.contains(&loss.workload);
-        match unmirrored().find(is_new).filter(|_| !previous.has_exception()) {
+        let is_excused =
+            |loss: &Loss| previous.unmirrored.contains(&loss.workload) && lacks_capacity(cluster, loss);
+        match unmirrored().find(|loss| !is_excused(loss)).filter(|_| !previous.has_exception()) {
             Some(loss) => broken(format!("P20: an accepted deploy gets no mirror: {loss:?}")),
             None => Ok(()),
         }
@@ -243,6 +246,15 @@ impl World {
                 && machine.volumes.get(id).is_some_and(|files| files.content(volume.stamp()).is_some())
         })
     }
+}
+
+/// Returns true if no node can take a mirror that is missing.
+fn lacks_capacity(cluster: &Cluster, loss: &Loss) -> bool {
+    let Obstacle::Mirror(name) = &loss.obstacle else { return false };
+    let id = VolumeId::new(&loss.workload.project, name);
+    let primary = cluster.volumes.get(&id).map(|volume| volume.node);
+    let group = group_of(cluster, &id);
+    choose_successor(cluster, &DownNodes::new(), (&id.project, &group), |node| Some(node) != primary).is_err()
 }
 
 fn is_in_sync(cluster: &Cluster, id: &VolumeId) -> bool {
